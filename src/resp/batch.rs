@@ -276,7 +276,8 @@ impl<'a> Frames<'a> {
     pub fn prefetching(mut self) -> impl Iterator<Item = Frame<'a>> {
         const COMMANDS_AHEAD: usize = 12;
         std::iter::from_fn(move || {
-            let (rest, frame) = (self.rest, self.next()?);
+            let rest = self.rest;
+            let frame = self.next()?;
             prefetch_index::prefetch_index(rest, COMMANDS_AHEAD * (rest.len() - self.rest.len()));
             Some(frame)
         })

@@ -24,7 +24,8 @@ impl Raft {
         now: Instant,
         from: NodeId,
         term: Term,
-        prev: (Slot, Term),
+        prev_slot: Slot,
+        prev_term: Term,
         commit: Slot,
         entries: Vec<Entry>,
         round: u64,
@@ -35,8 +36,7 @@ impl Raft {
             self.refuse_append(from, AppendOutcome::Stale, round, out);
             return;
         }
-        let (prev_slot, prev_term) = prev;
-        if let Some(slot) = first_disorder(prev, term, &entries) {
+        if let Some(slot) = first_disorder(prev_slot, prev_term, term, &entries) {
             out.fault(from, FaultKind::Disordered { slot });
             return;
         }
@@ -207,7 +207,8 @@ impl Raft {
         assert_eq!(self.leader, Some(to));
         self.report_holdings(to, false, out);
         self.round_echoed = self.round_echoed.max(round);
-        let (term, to) = (self.term, Target::One(to));
+        let term = self.term;
+        let to = Target::One(to);
         let durable = if canary::on(Canary::AckBeforeDurable) { self.verified } else { self.writes.slot() };
         let reply = |slot| Message::AppendReply { term, outcome: AppendOutcome::Matched { slot }, round };
         if !self.writes.is_vote_durable() {
@@ -224,8 +225,9 @@ impl Raft {
 }
 
 /// The first slot where entries are not consecutive, or terms or stamps fall, or a term is later than the leader's.
-fn first_disorder(prev: (Slot, Term), leader: Term, entries: &[Entry]) -> Option<Slot> {
-    let (mut slot, mut term) = prev;
+fn first_disorder(prev_slot: Slot, prev_term: Term, leader: Term, entries: &[Entry]) -> Option<Slot> {
+    let mut slot = prev_slot;
+    let mut term = prev_term;
     if leader < term {
         return Some(slot);
     }
@@ -235,7 +237,8 @@ fn first_disorder(prev: (Slot, Term), leader: Term, entries: &[Entry]) -> Option
         if entry.slot != slot || entry.term < term || leader < entry.term || entry.stamp < timestamp {
             return Some(slot);
         }
-        (term, timestamp) = (entry.term, entry.stamp);
+        term = entry.term;
+        timestamp = entry.stamp;
     }
     None
 }

@@ -39,11 +39,9 @@ impl Raft {
     /// The highest slot that a majority holds durably. This replica's own copy counts like any other: when it is durable
     /// (10.2.1), else it could commit, crash, forget, and be led by one that never had it.
     fn held_by_quorum(&self) -> Slot {
-        let own = match () {
-            _ if canary::on(Canary::CountOwnUndurable) => self.log.last(),
-            _ if canary::on(Canary::SingleNodeUndurable) && self.peers.is_empty() => self.log.last(),
-            _ => self.writes.slot(),
-        };
+        let counts_undurable = canary::on(Canary::CountOwnUndurable)
+            || (canary::on(Canary::SingleNodeUndurable) && self.peers.is_empty());
+        let own = if counts_undurable { self.log.last() } else { self.writes.slot() };
         self.quorum_value(own, |p| p.matched)
     }
 
@@ -60,7 +58,8 @@ impl Raft {
     /// Hands the store what is decided, in order; what has left memory comes from disk first.
     pub(super) fn deliver(&mut self, out: &mut Outbox) {
         if self.is_witness() {
-            (self.delivered, self.applied) = (self.commit, self.commit);
+            self.delivered = self.commit;
+            self.applied = self.commit;
         }
         while self.delivered < self.commit {
             let Some(entry) = self.log.get(self.delivered.next()).cloned() else {

@@ -207,10 +207,10 @@ impl Protocol for Raft {
             Input::Read { id } => {
                 self.note_request(now);
                 if self.is_witness() {
-                    return out
-                        .refuse(Refused::Reads { id }, RefusalKind::NotLeader { leader: self.leader() });
+                    out.refuse(Refused::Reads { id }, RefusalKind::NotLeader { leader: self.leader() });
+                } else {
+                    self.read(id, out);
                 }
-                self.read(id, out);
             }
             Input::Durable { ticket } => {
                 self.writes.durable(ticket);
@@ -336,7 +336,9 @@ impl Raft {
             self.back_off(now);
             self.enter_term(now, term, None, out);
         }
-        self.request.iter_mut().for_each(|request| request.heard.extend([from]));
+        if let Some(request) = &mut self.request {
+            request.heard.extend([from]);
+        }
         self.dispatch(now, from, message, out);
     }
 
@@ -352,8 +354,7 @@ impl Raft {
                 self.on_vote_reply(now, from, term, granted, pre, out)
             }
             Message::Append { term, prev_slot, prev_term, commit, entries, round } => {
-                let prev = (prev_slot, prev_term);
-                self.on_append(now, from, term, prev, commit, entries, round, out);
+                self.on_append(now, from, term, prev_slot, prev_term, commit, entries, round, out);
             }
             Message::AppendReply { term, outcome, round } => {
                 let is_ours = term == self.term || canary::on(Canary::AppendReplyAnyTerm);
@@ -415,7 +416,9 @@ impl Raft {
             self.arm_election(now);
             self.refuse_rounds(out);
             self.peers.clear();
-            (self.request, self.departure_ends, self.renewal) = (None, None, None);
+            self.request = None;
+            self.departure_ends = None;
+            self.renewal = None;
             self.transfer.cease();
             self.beat = false;
         }
@@ -449,7 +452,9 @@ impl Raft {
         let slot = entry.slot;
         let ticket = out.append(Record::Entry { group: out.group(), entry: entry.clone() });
         let is_configuration = self.configurations.append(&entry);
-        self.holdings.iter_mut().for_each(|holdings| holdings.add(&entry));
+        if let Some(holdings) = &mut self.holdings {
+            holdings.add(&entry);
+        }
         self.log.push(entry);
         self.writes.entry(ticket, slot);
         if is_configuration {
@@ -482,9 +487,18 @@ impl Raft {
         let is_empty = batch == Batch::default();
         let kind = if is_empty { EntryKind::Empty } else { EntryKind::Batch };
         let Batch { origin, sequence, min_pending, body, .. } = batch;
-        let (slot, stamp) = (last.slot.next(), last.stamp.max(clock));
-        let (term, memory_mib_max) = (self.term, self.memory_mib_max);
-        let entry = Entry { term, slot, stamp, kind, origin, sequence, min_pending, memory_mib_max, body };
+        let slot = last.slot.next();
+        let entry = Entry {
+            term: self.term,
+            slot,
+            stamp: last.stamp.max(clock),
+            kind,
+            origin,
+            sequence,
+            min_pending,
+            memory_mib_max: self.memory_mib_max,
+            body,
+        };
         self.append(entry, out);
         self.verified = slot;
     }
@@ -553,8 +567,10 @@ impl Raft {
         // Only a leader has followers to serve. Memory that is freed early is also reused while it is still in the processor's cache.
         const UNNEEDED_BYTES_MAX: usize = 512 << 10;
         if UNNEEDED_BYTES_MAX < self.log.bytes() {
-            let followers = self.peers.iter().filter(|_| self.is_leader());
-            let unneeded = followers.map(|peer| peer.matched).fold(self.applied.min(durable), Slot::min);
+            let mut unneeded = self.applied.min(durable);
+            if self.is_leader() {
+                unneeded = self.peers.iter().map(|peer| peer.matched).fold(unneeded, Slot::min);
+            }
             self.log.evict(unneeded, cache_entries_max, UNNEEDED_BYTES_MAX);
         }
     }

@@ -135,10 +135,8 @@ impl Progress {
         if !canary::on(Canary::NextBelowMatch) {
             self.next = self.next.max(self.matched.next());
         }
-        while let Some((_, bytes)) = self.inflight.front().copied().filter(|(last, _)| *last <= self.matched)
-        {
+        while let Some((_, bytes)) = self.inflight.pop_front_if(|(last, _)| *last <= self.matched) {
             self.inflight_bytes -= bytes;
-            self.inflight.pop_front();
         }
     }
 
@@ -151,7 +149,8 @@ impl Progress {
 
     /// Sends whatever it can get, from `next` on.
     pub fn replicate(&mut self) {
-        (self.mode, self.has_refused) = (Mode::Replicate, false);
+        self.mode = Mode::Replicate;
+        self.has_refused = false;
     }
 
     /// What is on its way may be lost or does not fit: asks whether the logs agree just before `next`.

@@ -30,7 +30,8 @@ impl Raft {
             {
                 continue;
             }
-            let (is_witness, bytes) = (p.is_witness, self.append_bytes_for(p.id, deferred_before));
+            let is_witness = p.is_witness;
+            let bytes = self.append_bytes_for(p.id, deferred_before);
             if beat && p.matched == Slot::ZERO {
                 self.welcome(p.id, out);
             }
@@ -38,7 +39,7 @@ impl Raft {
             if beat {
                 self.rewind_stalled(now, peer);
             }
-            let sent = self.feed(now, peer, bytes.filter(|_| gets_entries), out);
+            let sent = self.feed(now, peer, if gets_entries { bytes } else { None }, out);
             let p = &self.peers[peer];
             let waits = p.round_sent < self.reads.round()
                 || (p.awaits_commit(self.commit) && self.commit <= p.matched);
@@ -59,19 +60,20 @@ impl Raft {
 
     /// The commit index goes along as far as the follower is known to agree (3.5).
     fn send_heartbeat(&mut self, peer: usize, out: &mut Outbox) {
-        let (term, round) = (self.term, self.reads.round());
+        let round = self.reads.round();
         let p = &mut self.peers[peer];
         let commit = self.commit.min(p.matched);
         p.round_sent = round;
         p.commit_sent = p.commit_sent.max(commit);
-        out.send(Target::One(p.id), Message::Heartbeat { term, commit, round });
+        out.send(Target::One(p.id), Message::Heartbeat { term: self.term, commit, round });
     }
 
     /// Sends what the follower lacks, in appends of `bytes`, as far as the window allows. True if an append has left.
     fn feed(&mut self, now: Instant, peer: usize, bytes: Option<usize>, out: &mut Outbox) -> bool {
         let mut sent = false;
         loop {
-            let (compacted, last) = (self.log.compacted().slot, self.log.last());
+            let compacted = self.log.compacted().slot;
+            let last = self.log.last();
             let p = &mut self.peers[peer];
             match &mut p.mode {
                 Mode::Snapshot(_) => {
@@ -89,7 +91,10 @@ impl Raft {
                 Mode::Replicate => {
                     let has_space =
                         p.has_space(self.options.window_appends_max, self.options.window_bytes_max);
-                    let Some(bytes) = bytes.filter(|_| p.next <= last && has_space) else { return sent };
+                    let Some(bytes) = bytes else { return sent };
+                    if last < p.next || !has_space {
+                        return sent;
+                    }
                     if p.next <= self.log.base() {
                         self.fetch_entries(peer, out);
                         return sent;
@@ -120,13 +125,15 @@ impl Raft {
     }
 
     fn send_append(&mut self, peer: usize, prev_slot: Slot, entries: Vec<Entry>, out: &mut Outbox) {
-        let (commit, round) = (self.commit, self.reads.round());
+        let commit = self.commit;
+        let round = self.reads.round();
         let prev_term = match prev_slot {
             Slot::ZERO => Default::default(),
             slot => self.log.term_at(slot).expect("at or above the floor"),
         };
         let p = &mut self.peers[peer];
-        (p.commit_sent, p.round_sent) = (commit, round);
+        p.commit_sent = commit;
+        p.round_sent = round;
         let message = Message::Append { term: self.term, prev_slot, prev_term, commit, entries, round };
         out.send(Target::One(p.id), message);
     }
@@ -136,7 +143,8 @@ impl Raft {
             let job = self.job();
             let p = &mut self.peers[peer];
             p.fetch = Some(job);
-            let (count, bytes) = (self.options.max_log_entries_per_append, self.options.append_bytes_max);
+            let count = self.options.max_log_entries_per_append;
+            let bytes = self.options.append_bytes_max;
             out.ship(job, Fetch::Entries { from: p.next, count, bytes });
         }
     }

@@ -90,14 +90,16 @@ impl<M: StateMachine> Applier<M> {
     #[must_use]
     pub fn starting_at(mut self, level: u64, members: NodeSet) -> Applier<M> {
         assert_eq!(self.applied, Slot::ZERO, "no entry has been applied");
-        (self.genesis, self.level) = (Genesis { level, members }, level);
+        self.genesis = Genesis { level, members };
+        self.level = level;
         self
     }
 
     /// Makes the initial state that of `slot`.
     pub fn skip_to(&mut self, slot: Slot, term: Term) {
         assert_eq!(self.applied, Slot::ZERO, "no entry has been applied");
-        (self.applied, self.term) = (slot, term);
+        self.applied = slot;
+        self.term = term;
     }
 
     /// Puts another machine in the place of this one. It must have the same replicated state.
@@ -180,12 +182,12 @@ impl<M: StateMachine> Applier<M> {
     pub fn apply(&mut self, entry: &Entry, replies: Option<&mut Replies>) -> Admission {
         assert_eq!(entry.slot, self.applied.next(), "entries come in the order of the log");
         self.finish_work();
+        self.applied = entry.slot;
+        self.term = entry.term;
         if self.era.stop_slot.is_some() && !canary::on(Canary::AppliedAfterSeal) {
             // Not even the time advances, so the state is the same at every later slot.
-            (self.applied, self.term) = (entry.slot, entry.term);
             return Admission::Gap;
         }
-        (self.applied, self.term) = (entry.slot, entry.term);
         self.now = self.machine.entry_time(self.now, entry.stamp, self.level);
         self.machine.advance(self.now, entry.body.len());
         let admission = if entry.kind == EntryKind::Empty {
@@ -226,7 +228,9 @@ impl<M: StateMachine> Applier<M> {
     }
     /// The machine has unwound out of `apply`, and undoes its own part.
     pub fn rewind(&mut self, to: Position) {
-        (self.applied, self.term, self.now) = (to.applied, to.term, to.now);
+        self.applied = to.applied;
+        self.term = to.term;
+        self.now = to.now;
         self.sessions.restore_session(to.origin, to.session);
     }
 
@@ -259,7 +263,8 @@ impl<M: StateMachine> Applier<M> {
     pub fn begin_era(&mut self, base: Slot, term: Term, membership: Membership) {
         assert!(self.era.stop_slot.is_some() && self.digesting.is_none());
         self.finish_work();
-        (self.applied, self.term) = (base, term);
+        self.applied = base;
+        self.term = term;
         if level::METERING <= self.level {
             self.sessions.forget_without_key(&membership);
         }
@@ -287,8 +292,8 @@ impl<M: StateMachine> Applier<M> {
         if admission != Admission::Applied {
             return admission;
         }
-        if let Some(marker) =
-            Marker::of(entry.origin, entry.sequence).filter(|_| level::CAPACITY <= self.level)
+        if let Some(marker) = Marker::of(entry.origin, entry.sequence)
+            && level::CAPACITY <= self.level
         {
             if marker == Marker::Purge {
                 // A host can undo the machine's part if that fails, but could not bring the replies back.
@@ -297,7 +302,9 @@ impl<M: StateMachine> Applier<M> {
             }
             return admission;
         }
-        self.quota.iter().for_each(|quota| self.machine.set_eviction(quota.eviction));
+        if let Some(quota) = self.quota {
+            self.machine.set_eviction(quota.eviction);
+        }
         if let Some(is_full) = self.is_full() {
             self.machine.set_full(is_full && level::CAPACITY <= self.level);
         }
@@ -370,9 +377,12 @@ impl<M: StateMachine> Applier<M> {
             return Ok(false);
         }
         self.machine.install(restore);
-        (self.applied, self.term, self.now) = (id.slot, id.term, id.stamp);
+        self.applied = id.slot;
+        self.term = id.term;
+        self.now = id.stamp;
         self.level = self.genesis.level(&sessions);
-        (self.era, self.quota) = (EraState::of(&sessions), Quota::of(&sessions));
+        self.era = EraState::of(&sessions);
+        self.quota = Quota::of(&sessions);
         self.sessions = sessions;
         self.count_alarms();
         self.digesting = None;

@@ -126,11 +126,9 @@ impl Sessions {
         if !membership.clients.is_empty() {
             let signers: Vec<NodeId> = membership.signing_keys().map(|(node, _)| node).collect();
             let origins = self.entries.iter().map(|session| session.origin.node);
-            self.forget_origins(
-                &origins
-                    .filter(|node| !signers.contains(node) && !crate::limits::is_native(*node))
-                    .collect::<Vec<_>>(),
-            );
+            let is_keyless = |node: &NodeId| !signers.contains(node) && !crate::limits::is_native(*node);
+            let keyless: Vec<NodeId> = origins.filter(is_keyless).collect();
+            self.forget_origins(&keyless);
         }
     }
     fn forget_origins(&mut self, origins: &[NodeId]) {
@@ -207,8 +205,11 @@ impl Sessions {
 
     /// The sizes of what `encode_sections` writes.
     pub fn section_lengths(&self) -> SectionLengths {
-        let (replies, members) = (self.last_replies.len() as u32, self.members.bytes().len() as u32);
-        SectionLengths { lanes: self.entries.len() as u32, replies, members }
+        SectionLengths {
+            lanes: self.entries.len() as u32,
+            replies: self.last_replies.len() as u32,
+            members: self.members.bytes().len() as u32,
+        }
     }
     /// Appends the applier's part of a snapshot: the lanes, the reply cache and the membership.
     pub fn encode_sections(&self, out: &mut Vec<u8>) {

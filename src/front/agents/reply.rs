@@ -3,7 +3,7 @@
 //! A socket has one outstanding send; what is answered meanwhile leaves with the next.
 
 use crate::exchange::Collector;
-use crate::outcome::Kind;
+use crate::outcome::{Finished, Kind};
 use crate::replies::order::Order;
 use crate::replies::plan::{Planned, Settled};
 use crate::verify::Verification;
@@ -68,11 +68,14 @@ impl Reply {
     fn hear(&mut self, now: Instant) -> usize {
         let mut planned = 0;
         while let Some(Planned { conn_id, plan }) = self.plans.pop() {
-            self.collector.matcher.iter_mut().for_each(|matcher| matcher.planned(&plan));
+            if let Some(matcher) = &mut self.collector.matcher {
+                matcher.planned(&plan);
+            }
             self.order.plan(conn_id, plan);
             planned += 1;
         }
-        let deliver = |(kind, number, outcome), made: Option<Instant>| {
+        let deliver = |finished: Finished, made: Option<Instant>| {
+            let (kind, number, outcome) = finished;
             self.made.extend(made);
             match kind {
                 Kind::Write => self.order.answer_write(number, outcome),
@@ -114,7 +117,8 @@ impl Agent for Reply {
     }
 
     fn complete(&mut self, completion: Completion, _driver: &mut dyn Driver) {
-        let (conn_id, generation) = (completion.token.value as u32, (completion.token.value >> 32) as u32);
+        let conn_id = completion.token.value as u32;
+        let generation = (completion.token.value >> 32) as u32;
         let Some(line) = self.order.line_of(conn_id, generation) else { return };
         match completion.outcome {
             io::Outcome::Sent { bytes, parts } => {
@@ -142,16 +146,19 @@ impl Agent for Reply {
                 );
             }
         }
-        let mut done = self.hear(driver.now()) + self.order.release_held();
+        let mut done = self.hear(driver.now());
+        done += self.order.release_held();
         while let Some(conn_id) = self.order.next_ready() {
             self.act(conn_id, driver);
             done += 1;
         }
-        done += self.order.advance_delays(driver.now()) + self.order.publish(&self.settled);
+        done += self.order.advance_delays(driver.now());
+        done += self.order.publish(&self.settled);
         if !self.made.is_empty() {
             let handed = driver.fresh();
-            let nanos = self.made.drain(..).map(|made| handed.since(made).as_nanos() as u64);
-            nanos.for_each(|nanos| self.reply.saturating_record(nanos));
+            for made in self.made.drain(..) {
+                self.reply.saturating_record(handed.since(made).as_nanos() as u64);
+            }
         }
         done
     }
@@ -168,7 +175,9 @@ impl Metered for Reply {
         to.counter("quorate_client_sent_bytes_total", "Bytes sent to clients.", &[], self.bytes_out);
         let shard = ("shard", &*self.collector.shard().to_string());
         Stage::Reply.report(shard, &self.reply, to);
-        self.collector.matcher.iter().for_each(|matcher| matcher.report(to));
+        if let Some(matcher) = &self.collector.matcher {
+            matcher.report(to);
+        }
         let help = "Client connections dropped because a send failed or the client did not read its replies.";
         to.counter("quorate_client_connections_broken_total", help, &[], self.order.broken);
         let help = "Bytes of replies waiting to be sent.";

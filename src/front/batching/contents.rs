@@ -56,7 +56,8 @@ impl Contents {
     pub fn end_at(&mut self, position: u32, offset: usize) {
         while self.runs.pop_if(|last| position <= last.positions.start).is_some() {}
         if let Some(last) = self.runs.last_mut() {
-            (last.positions.end, last.bytes.end) = (position, offset);
+            last.positions.end = position;
+            last.bytes.end = offset;
         }
     }
 }

@@ -238,18 +238,22 @@ impl BatchQueue {
             return None;
         }
         let mut bytes = std::mem::take(&mut self.bytes);
-        (self.expected, self.answered_bytes) = (bytes.len(), 0);
+        self.expected = bytes.len();
+        self.answered_bytes = 0;
         self.refilled_bytes = self.refilled_bytes.saturating_sub(bytes.len());
         // A body lives on in the log's tail: what it does not fill is given back when it is much.
         if bytes.len() + bytes.len() / 2 + 4096 < bytes.capacity() {
             bytes.shrink_to_fit();
         }
-        let (number, cost) = (self.number, std::mem::take(&mut self.cost));
+        let number = self.number;
+        let cost = std::mem::take(&mut self.cost);
         self.pending.push_back((number, bytes.len(), cost));
         self.pending_bytes += bytes.len() as u64;
         self.pending_cost += cost;
         self.number += 1;
-        (self.last_count, self.count, self.is_closed) = (self.count, 0, false);
+        self.last_count = self.count;
+        self.count = 0;
+        self.is_closed = false;
         // A leader refuses a whole batch by its growth. Without one, the store decides for each command.
         let growth = if std::mem::take(&mut self.must_run) { 0 } else { cost.growth };
         Some((number, Bytes::from(bytes), growth))
@@ -377,7 +381,10 @@ impl Gather {
             linger
         };
         let linger = if self.writes.count < few { linger_few } else { linger };
-        self.lingering_since.filter(|_| self.writes.pending.len() < open_max).map(|since| since.after(linger))
+        if open_max <= pending.len() {
+            return None;
+        }
+        self.lingering_since.map(|since| since.after(linger))
     }
     /// Closes the write batch, if it holds anything.
     pub fn leave_writes(&mut self, now: Instant) -> Option<Demand> {
@@ -418,26 +425,30 @@ impl Gather {
 }
 
 /// The rule for write batches, for a simulation that has only the sizes of commands.
-pub struct Batcher(Gather, Lingering);
+pub struct Batcher {
+    gather: Gather,
+    /// The rule before adaptation changes it.
+    untuned: Lingering,
+}
 
 impl Batcher {
     /// A batcher without pending commands.
     pub fn new(lingering: Lingering) -> Batcher {
-        Batcher(Gather::new(lingering), lingering)
+        Batcher { gather: Gather::new(lingering), untuned: lingering }
     }
     /// Applies the limits that adaptation has chosen.
     pub fn tune(&mut self, tuning: &Tuning) {
-        self.0.lingering = self.1.tuned(tuning);
+        self.gather.lingering = self.untuned.tuned(tuning);
     }
     /// The size at which a batch leaves at once.
     pub fn bytes_max(&self) -> usize {
-        self.0.lingering.bytes_max
+        self.gather.lingering.bytes_max
     }
     /// Adds commands, or returns the batch that must leave first.
     pub fn add(&mut self, now: Instant, commands: u32, bytes: usize, bytes_max: usize) -> Option<Demand> {
-        let queue = &mut self.0.writes;
+        let queue = &mut self.gather.writes;
         if queue.is_full(bytes, 0, bytes_max) {
-            return self.0.leave_writes(now);
+            return self.gather.leave_writes(now);
         }
         queue.bytes.resize(queue.bytes.len() + bytes, 0);
         queue.count += commands;
@@ -445,15 +456,16 @@ impl Batcher {
     }
     /// Returns the pending batch, if it has waited long enough.
     pub fn leave_due(&mut self, now: Instant) -> Option<Demand> {
-        self.0.leave_due_writes(now)
+        self.gather.leave_due_writes(now)
     }
     /// When the pending batch must leave.
     pub fn due(&self) -> Option<Instant> {
-        self.0.due()
+        self.gather.due()
     }
     /// Returns the bytes of the answered batch.
     pub fn settle(&mut self, sequence: u64, left: Instant, now: Instant) -> usize {
-        self.0.settle_writes(sequence, left, now).0
+        let (bytes, _) = self.gather.settle_writes(sequence, left, now);
+        bytes
     }
 }
 

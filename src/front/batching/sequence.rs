@@ -98,6 +98,7 @@ impl Sequence {
             self.others.insert(self.group, self.newest);
         }
         // A group's entry is rewritten whenever the group is left with unanswered commands, so an old entry names only answered ones.
-        (self.group, self.newest) = (group, self.others.get(&group).copied().unwrap_or_default());
+        self.group = group;
+        self.newest = self.others.get(&group).copied().unwrap_or_default();
     }
 }

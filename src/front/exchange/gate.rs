@@ -47,13 +47,16 @@ pub(super) enum Returned {
 }
 
 /// The matcher's way to the gates.
-pub(super) struct Returns(Sender<Returned>, Arc<dyn Doorbell>);
+pub(super) struct Returns {
+    sender: Sender<Returned>,
+    doorbell: Arc<dyn Doorbell>,
+}
 
 impl Returns {
     pub fn send(&self, returned: Returned) {
         // The gates are gone only when the node has stopped.
-        _ = self.0.send(returned);
-        self.1.ring();
+        _ = self.sender.send(returned);
+        self.doorbell.ring();
     }
 }
 
@@ -164,11 +167,13 @@ impl Request {
     /// The commands of the owners that may go on, and those of the `waiting` ones.
     fn divide(self, waiting: &SortedSet<Owner>) -> (Option<Request>, Option<Request>) {
         let must_wait = Vec::from_iter(self.runs().iter().map(|(owner, _)| waiting.contains(owner)));
-        match (must_wait.contains(&false), must_wait.contains(&true)) {
-            (_, false) => (Some(self), None),
-            (false, true) => (None, Some(self)),
-            (true, true) => (self.select(|at| !must_wait[at]), self.select(|at| must_wait[at])),
+        if !must_wait.contains(&true) {
+            return (Some(self), None);
         }
+        if !must_wait.contains(&false) {
+            return (None, Some(self));
+        }
+        (self.select(|at| !must_wait[at]), self.select(|at| must_wait[at]))
     }
 
     /// A batch of some of its runs.
@@ -177,7 +182,8 @@ impl Request {
         else {
             return None;
         };
-        let (mut bytes, mut runs) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut runs = Vec::new();
         for (_, run) in all.runs.iter().enumerate().filter(|(at, _)| is_wanted(*at)) {
             runs.push(Run { bytes: bytes.len()..bytes.len() + run.bytes.len(), ..run.clone() });
             bytes.extend_from_slice(&body_of(&self.payload)[run.bytes.clone()]);
@@ -231,7 +237,7 @@ impl Gate {
 
     /// The body of a question: the locks of each owner.
     fn list_owners(&mut self) -> Vec<u8> {
-        let (mut needed, mut body) = (SortedMap::<Owner, Vec<u64>>::new(), Vec::new());
+        let mut needed = SortedMap::<Owner, Vec<u64>>::new();
         for (owner, commands) in self.requests().flat_map(Request::runs) {
             let needed = needed.entry(owner).or_default();
             if needed.len() <= LOCKS_MAX {
@@ -240,6 +246,7 @@ impl Gate {
         }
         self.asked.clear();
         self.waiting.retain(|owner| needed.contains_key(owner));
+        let mut body = Vec::new();
         for (owner, needed) in needed {
             let needed = Locks::new(if needed.len() <= LOCKS_MAX { needed } else { vec![locks::WHOLE] });
             if body.len() < QUESTION_BYTES_MAX {
@@ -264,20 +271,21 @@ impl Gates {
     pub fn new(doorbell: Arc<dyn Doorbell>) -> (Gates, Returns) {
         let (sender, receiver) = channel();
         let gates = Gates { gates: SortedMap::new(), receiver, ready: VecDeque::new(), finished: Vec::new() };
-        (gates, Returns(sender, doorbell))
+        (gates, Returns { sender, doorbell })
     }
 
     /// Returns those commands of a new batch that need not wait.
     #[inline]
     pub fn pass(&mut self, request: Request, now: Instant) -> Option<Request> {
-        match self.gates.get_mut(&request.group) {
-            Some(gate) if is_ordered(&request.payload, &request.requester) => match gate.is_closed {
-                true => gate.held.push(request),
-                false => return gate.sift(request, now, &mut self.finished),
-            },
-            _ => return Some(request),
+        let Some(gate) = self.gates.get_mut(&request.group) else { return Some(request) };
+        if !is_ordered(&request.payload, &request.requester) {
+            return Some(request);
         }
-        None
+        if gate.is_closed {
+            gate.held.push(request);
+            return None;
+        }
+        gate.sift(request, now, &mut self.finished)
     }
 
     pub fn deadline(&self) -> Option<Instant> {
@@ -295,7 +303,7 @@ impl Gates {
                 Returned::Answer(group, question, result) => {
                     let Some(gate) = self.gates.remove(&group) else { continue };
                     match answer_of(result) {
-                        Ok(answer) => self.follow((group, gate), question, answer, now),
+                        Ok((status, items)) => self.follow(group, gate, question, status, &items, now),
                         Err(why) => self.fail(gate, why),
                     }
                 }
@@ -311,30 +319,38 @@ impl Gates {
 
     fn close(&mut self, group: GroupId, now: Instant) -> &mut Gate {
         let gate = self.gates.entry(group).or_insert_with(|| Gate { ask_at: Some(now), ..Gate::default() });
-        if !std::mem::replace(&mut gate.is_closed, true) {
+        if !gate.is_closed {
+            gate.is_closed = true;
             // A full ring may have kept batches here that the gate has let go.
             let is_held = |it: &Request| it.group == group && is_ordered(&it.payload, &it.requester);
             let (held, others): (VecDeque<_>, _) = self.ready.drain(..).partition(is_held);
-            (gate.held, self.ready, gate.ask_at) = (held.into(), others, gate.ask_at.map(|_| now));
+            gate.held = held.into();
+            self.ready = others;
+            if gate.ask_at.is_some() {
+                gate.ask_at = Some(now);
+            }
         }
         gate
     }
 
     fn follow(
         &mut self,
-        (group, mut gate): (GroupId, Gate),
+        group: GroupId,
+        mut gate: Gate,
         question: Question,
-        answer: (Status, Bytes),
+        status: Status,
+        items: &[u8],
         now: Instant,
     ) {
-        let (mut blocked, pause) = (gate.blocked(&answer.1), pause_after(now.since(gate.since(now))));
+        let mut blocked = gate.blocked(items);
+        let pause = pause_after(now.since(gate.since(now)));
         if question != Question::Resume {
             // Only at a `Resume` are all of a connection's reads back, so only then can it begin to wait.
             blocked.retain(|owner| gate.waiting.contains(owner));
         }
         let is_unchanged = !blocked.is_empty() && blocked.len() == gate.waiting.len();
         match question {
-            Question::Resume if answer.0 != Status::Ok => gate.ask_at = Some(now.after(pause)),
+            Question::Resume if status != Status::Ok => gate.ask_at = Some(now.after(pause)),
             Question::Resume => {
                 let held = std::mem::take(&mut gate.held);
                 gate.parked.extend(gate.returned.drain(..).chain(held));
@@ -349,7 +365,8 @@ impl Gates {
                 if question == Question::Release {
                     return;
                 }
-                (gate.is_closed, gate.ask_at) = (false, Some(now.after(pause)));
+                gate.is_closed = false;
+                gate.ask_at = Some(now.after(pause));
             }
         }
         self.gates.insert(group, gate);
@@ -357,7 +374,9 @@ impl Gates {
 
     /// Submits the parked commands of all but the `blocked` owners, and then a question whose answer shows that they have run or are back.
     fn resubmit(&mut self, group: GroupId, gate: &mut Gate, blocked: SortedSet<Owner>, now: Instant) {
-        (gate.waiting, gate.parked_bytes, gate.is_closed) = (blocked, 0, true);
+        gate.waiting = blocked;
+        gate.parked_bytes = 0;
+        gate.is_closed = true;
         for Request { group, payload, requester } in std::mem::take(&mut gate.parked) {
             let request = Request { group, payload: logged(payload, now), requester };
             self.ready.extend(gate.sift(request, now, &mut self.finished));
@@ -366,17 +385,18 @@ impl Gates {
         self.ready.push_back(ask(group, gate, question, now));
     }
 
-    fn fail(&mut self, Gate { parked, returned, held, .. }: Gate, why: Failure) {
+    fn fail(&mut self, gate: Gate, why: Failure) {
         // The question may have taken effect, but these commands have not.
         let why =
             if matches!(why, Failure::Indeterminate | Failure::Unverified) { Failure::NoLeader } else { why };
-        let all = [parked, returned, held].into_iter().flatten();
+        let all = [gate.parked, gate.returned, gate.held].into_iter().flatten();
         self.finished.extend(all.map(|request| (request.requester, Outcome::Failed(why))));
     }
 }
 
 fn ask(group: GroupId, gate: &mut Gate, question: Question, now: Instant) -> Request {
-    let (body, waited_ms) = (&gate.list_owners(), now.since(gate.since(now)).as_millis() as u64);
+    let body = &gate.list_owners();
+    let waited_ms = now.since(gate.since(now)).as_millis() as u64;
     let verb = if question == Question::Release { Verb::Release } else { Verb::Resume };
     let number = u32::from(question == Question::Probe);
     let message =

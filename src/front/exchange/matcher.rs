@@ -85,7 +85,8 @@ impl Matcher {
         returns: Returns,
         verifies: bool,
     ) -> Matcher {
-        let (source, unverified) = (Source::Submitter(notices, returns), verifies.then(Unverified::default));
+        let source = Source::Submitter(notices, returns);
+        let unverified = verifies.then(Unverified::default);
         Matcher { shard, source, senders, unverified, ..Matcher::alone(None) }
     }
 
@@ -117,7 +118,10 @@ impl Matcher {
         let counts = [answers[0].len(), answers[1].len()];
         let notices = self.take_notices(now);
         for (ring, count) in counts.into_iter().enumerate() {
-            (0..count).map_while(|_| answers[ring].pop()).for_each(|answer| self.answer(now, ring, answer));
+            for _ in 0..count {
+                let Some(answer) = answers[ring].pop() else { break };
+                self.answer(now, ring, answer);
+            }
         }
         counts[0] + counts[1] + notices + self.end_turn(now)
     }
@@ -142,7 +146,8 @@ impl Matcher {
         count
     }
 
-    fn open_in_partition(&mut self, key @ (group, kind, _): Key, open: Open) {
+    fn open_in_partition(&mut self, key: Key, open: Open) {
+        let (group, kind, _) = key;
         if let Requester::Gate(_, question @ (Question::Resume | Question::Release)) = open.requester {
             self.closing.retain(|other| *other != group);
             if question == Question::Resume {
@@ -160,7 +165,8 @@ impl Matcher {
     /// Takes an answer from the store's ring (0) or the replica's (1). It ignores answers to batches that already have one.
     fn answer(&mut self, now: Instant, ring: usize, answer: Answer) {
         let group = self.selected[ring];
-        let (write, read) = (|number| (group, Kind::Write, number), |number| (group, Kind::Read, number));
+        let write = |number| (group, Kind::Write, number);
+        let read = |number| (group, Kind::Read, number);
         match answer {
             Answer::Group(group) if matches!(self.source, Source::Submitter(..)) => {
                 self.selected[ring] = group
@@ -169,18 +175,22 @@ impl Matcher {
             Answer::Write { sequence, replies, ends, voices, made } => {
                 let Some(open) = self.open.get_mut(&write(sequence)) else { return };
                 open.made = Some(made);
-                let is_verified = open.verification.is_some();
-                let outcome = match is_verified.then(|| self.verifier(write(sequence))).flatten() {
+                let verifier =
+                    if open.verification.is_some() { self.verifier(write(sequence)) } else { None };
+                let outcome = match verifier {
                     Some(verifier) => verifier.replied(now, sequence, (replies, ends), voices),
                     None => Some(Outcome::Replies(replies, ends)),
                 };
-                outcome.into_iter().for_each(|outcome| self.finish(write(sequence), outcome));
+                if let Some(outcome) = outcome {
+                    self.finish(write(sequence), outcome);
+                }
             }
             Answer::Vouched { sequence, from, epoch, digest } => {
-                let verifier = self.verifier(write(sequence));
-                let outcome =
-                    verifier.and_then(|verifier| verifier.attested(sequence, from, (epoch, digest)));
-                outcome.into_iter().for_each(|outcome| self.finish(write(sequence), outcome));
+                if let Some(verifier) = self.verifier(write(sequence))
+                    && let Some(outcome) = verifier.attested(sequence, from, (epoch, digest))
+                {
+                    self.finish(write(sequence), outcome);
+                }
             }
             Answer::Read { id, replies, ends } => self.finish(read(id), Outcome::Replies(replies, ends)),
             Answer::WriteFailed { sequence, why } => self.finish(write(sequence), Outcome::Failed(why)),
@@ -227,13 +237,16 @@ impl Matcher {
             }
         }
         let count = expired.len();
-        expired.into_iter().for_each(|(key, outcome)| self.finish(key, outcome));
+        for (key, outcome) in expired {
+            self.finish(key, outcome);
+        }
         count
     }
 
     /// Fails the open batches of one group and kind, up to and including `last`.
     fn fail_up_to(&mut self, last: Key, why: Failure) {
-        while let Some((&key, _)) = self.open.range((last.0, last.1, 0)..=last).next() {
+        let (group, kind, _) = last;
+        while let Some((&key, _)) = self.open.range((group, kind, 0)..=last).next() {
             self.finish(key, Outcome::Failed(why));
         }
     }
@@ -261,25 +274,33 @@ impl Matcher {
 
     /// Returns a batch that has met a lock to its gate. Later reads may have run before it, so they run again too.
     #[cold]
-    fn turn_away(&mut self, key @ (group, kind, _): Key, open: Open) {
+    fn turn_away(&mut self, key: Key, open: Open) {
+        let (group, kind, _) = key;
         self.give_back(group, open);
         if kind == Kind::Read {
-            self.closing.extend((!self.closing.contains(&group)).then_some(group));
+            if !self.closing.contains(&group) {
+                self.closing.push(group);
+            }
             self.give_back_reads(key);
         }
     }
 
     /// Returns a group's open reads from `first` on, which must not fall behind later commands of their connections.
-    fn give_back_reads(&mut self, first @ (group, kind, _): Key) {
+    fn give_back_reads(&mut self, first: Key) {
+        let (group, kind, _) = first;
         let later = self.open.range(first..=(group, kind, u64::MAX)).filter(|(_, open)| must_follow(open));
         for key in Vec::from_iter(later.map(|(key, _)| *key)) {
-            self.open.remove(&key).into_iter().for_each(|open| self.give_back(group, open));
+            if let Some(open) = self.open.remove(&key) {
+                self.give_back(group, open);
+            }
         }
     }
 
-    fn give_back(&self, group: GroupId, Open { requester, copy, .. }: Open) {
-        if let (Source::Submitter(_, returns), Some(payload)) = (&self.source, copy) {
-            returns.send(Returned::Batch(Request { group, payload: *payload, requester }));
+    fn give_back(&self, group: GroupId, open: Open) {
+        if let Source::Submitter(_, returns) = &self.source
+            && let Some(payload) = open.copy
+        {
+            returns.send(Returned::Batch(Request { group, payload: *payload, requester: open.requester }));
         }
     }
 

@@ -165,7 +165,8 @@ impl Exchange {
         front_ends: &[Arc<dyn Doorbell>],
         shards: Option<&[ShardDoorbells]>,
     ) -> Exchange {
-        let (latest, is_apart) = (routes.latest(), shards.is_some());
+        let latest = routes.latest();
+        let is_apart = shards.is_some();
         let inside = |front_end: &Arc<dyn Doorbell>| ShardDoorbells {
             submitter: front_end.clone(),
             matcher: front_end.clone(),
@@ -179,34 +180,44 @@ impl Exchange {
         let mut class_calls = calls.pop();
         let (client_ends, shard_ends) = mesh(capacity.min(CROSSING_MAX), front_ends, &shards, is_apart);
         let verifies = latest.groups.values().any(|view| view.verification.is_some());
-        let mut of_shards =
-            shard_ends.into_iter().zip(calls).zip(shards).zip(0..).map(|(((ends, calls), bells), shard)| {
-                let unneeded =
-                    || ShardDoorbells { submitter: Arc::new(NoDoorbell), matcher: Arc::new(NoDoorbell) };
-                let (bells, (notify, notices)) = (if is_apart { bells } else { unneeded() }, ring(capacity));
-                let (gates, returns) = gate::Gates::new(bells.submitter);
-                let notify = RingSender { queue: Queued::new(notify), doorbell: bells.matcher };
-                let submitter = Submitter::new(shard, routes.clone(), (ends.incoming, calls), notify, gates);
-                (submitter, Matcher::new(shard, ends.outgoing, notices, returns, verifies))
-            });
-        let front_ends =
-            client_ends.into_iter().zip(signals).zip(0..).map(|((ends, signal), front_end): (_, u8)| {
-                let (submitter, matcher) = if is_apart { None } else { of_shards.next() }.unzip();
-                let coordinator = Coordinator::new(front_end, routes.clone(), signal, class_calls.take());
-                let (answers, outcomes) = (ring(CROSSING_MAX), ring(CROSSING_MAX));
-                let (shard, loop_back) = (front_end % latest.shards, (Queued::new(outcomes.0), answers.1));
-                let shared = dispatcher::Shared::new(
-                    front_end,
-                    latest.front_ends.clone(),
-                    ends.outgoing,
-                    coordinator,
-                    loop_back,
-                );
-                let collector =
-                    Collector::new(shard, ends.incoming, (Queued::new(answers.0), outcomes.1), matcher);
-                (Dispatcher::new(shard, shared, submitter), collector)
-            });
-        Exchange { front_ends: front_ends.collect(), shards: of_shards.collect(), caller }
+
+        let mut shard_parts = Vec::new();
+        for (shard, ((ends, calls), bells)) in (0..).zip(shard_ends.into_iter().zip(calls).zip(shards)) {
+            let bells = if is_apart {
+                bells
+            } else {
+                ShardDoorbells { submitter: Arc::new(NoDoorbell), matcher: Arc::new(NoDoorbell) }
+            };
+            let (notify, notices) = ring(capacity);
+            let (gates, returns) = gate::Gates::new(bells.submitter);
+            let notify = RingSender { queue: Queued::new(notify), doorbell: bells.matcher };
+            let submitter = Submitter::new(shard, routes.clone(), ends.incoming, calls, notify, gates);
+            let matcher = Matcher::new(shard, ends.outgoing, notices, returns, verifies);
+            shard_parts.push((submitter, matcher));
+        }
+
+        let mut shard_parts = shard_parts.into_iter();
+        let mut front_end_parts = Vec::new();
+        for (front_end, (ends, signal)) in (0u8..).zip(client_ends.into_iter().zip(signals)) {
+            let own_shard = if is_apart { None } else { shard_parts.next() };
+            let (submitter, matcher) = own_shard.unzip();
+            let coordinator = Coordinator::new(front_end, routes.clone(), signal, class_calls.take());
+            let (answers_in, answers_out) = ring(CROSSING_MAX);
+            let (outcomes_in, outcomes_out) = ring(CROSSING_MAX);
+            let shard = front_end % latest.shards;
+            let loop_back = (Queued::new(outcomes_in), answers_out);
+            let shared = dispatcher::Shared::new(
+                front_end,
+                latest.front_ends.clone(),
+                ends.outgoing,
+                coordinator,
+                loop_back,
+            );
+            let collector =
+                Collector::new(shard, ends.incoming, (Queued::new(answers_in), outcomes_out), matcher);
+            front_end_parts.push((Dispatcher::new(shard, shared, submitter), collector));
+        }
+        Exchange { front_ends: front_end_parts, shards: shard_parts.collect(), caller }
     }
 
     /// Lets the events of the node's stores wake the front ends. A native client has none.
@@ -235,12 +246,14 @@ fn mesh(
                 of_shard.outgoing.push(None);
                 continue;
             }
-            let (requests, responses) = (ring(capacity), ring(capacity));
-            let (there, back) = (shards[shard].submitter.clone(), front_ends[front_end].clone());
-            client_end.outgoing.push(Some(RingSender { queue: Queued::new(requests.0), doorbell: there }));
-            of_shard.outgoing.push(Some(RingSender { queue: Queued::new(responses.0), doorbell: back }));
-            of_shard.incoming.push(requests.1);
-            client_end.incoming.push(responses.1);
+            let (requests_in, requests_out) = ring(capacity);
+            let (responses_in, responses_out) = ring(capacity);
+            let there = shards[shard].submitter.clone();
+            let back = front_ends[front_end].clone();
+            client_end.outgoing.push(Some(RingSender { queue: Queued::new(requests_in), doorbell: there }));
+            of_shard.outgoing.push(Some(RingSender { queue: Queued::new(responses_in), doorbell: back }));
+            of_shard.incoming.push(requests_out);
+            client_end.incoming.push(responses_out);
         }
     }
     (client_ends, of_shards)
@@ -248,9 +261,13 @@ fn mesh(
 
 /// Flushes all links. Returns how many have sent, and whether values still wait, for which no reader wakes the writer.
 fn flush_all<T>(senders: &mut [Option<RingSender<T>>]) -> (usize, bool) {
-    senders.iter_mut().flatten().fold((0, false), |(count, is_blocked), sender| {
-        (count + usize::from(sender.flush()), is_blocked || 0 < sender.queue.waiting())
-    })
+    let mut count = 0;
+    let mut is_blocked = false;
+    for sender in senders.iter_mut().flatten() {
+        count += usize::from(sender.flush());
+        is_blocked = is_blocked || 0 < sender.queue.waiting();
+    }
+    (count, is_blocked)
 }
 
 #[cfg(test)]

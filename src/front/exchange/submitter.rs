@@ -43,7 +43,8 @@ impl Submitter {
     pub(super) fn new(
         shard: u8,
         latest: Latest<Routes>,
-        (requests, calls): (Vec<Consumer<Request>>, Receiver<Call>),
+        requests: Vec<Consumer<Request>>,
+        calls: Receiver<Call>,
         notices: RingSender<Notice>,
         gates: Gates,
     ) -> Submitter {
@@ -99,7 +100,7 @@ impl Submitter {
 
     /// When `work` must run although nothing has arrived.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        let of_gates = self.has_partitions.then(|| self.gates.deadline()).flatten();
+        let of_gates = if self.has_partitions { self.gates.deadline() } else { None };
         self.retry_at.into_iter().chain(of_gates).min()
     }
 
@@ -117,8 +118,9 @@ impl Submitter {
     /// Adopts a new catalog, and forgets the groups that it has dropped.
     fn follow_routes(&mut self) {
         let Some(routes) = self.latest.news(&mut self.seen) else { return };
-        for group in Vec::from_iter(self.numbers.keys().copied().filter(|id| !routes.groups.contains_key(id)))
-        {
+        let dropped =
+            Vec::from_iter(self.numbers.keys().copied().filter(|id| !routes.groups.contains_key(id)));
+        for group in dropped {
             self.numbers.remove(&group);
             self.tell(Notice::Dropped(group));
         }
@@ -133,7 +135,8 @@ impl Submitter {
         replica: &mut Producer<Demand>,
     ) -> usize {
         let sources = self.requests.len() + 2;
-        let (mut count, mut empty) = (0, 0);
+        let mut count = 0;
+        let mut empty = 0;
         while empty < sources && count < TURN_INPUTS_MAX * sources {
             // A batch may need a selector too, unless group 1 is the only group there has ever been.
             let needed = if self.routes.router.catalog().next_group == GroupId(2) { 1 } else { 2 };
@@ -144,29 +147,35 @@ impl Submitter {
             let source = self.source;
             self.source = if source + 1 < sources { source + 1 } else { 0 };
             let is_new = self.gates.ready.is_empty();
-            let Some(request) =
-                (if is_new { self.take(source, now, local) } else { self.gates.ready.pop_front() })
-            else {
+            let next = if is_new { self.take(source, now, local) } else { self.gates.ready.pop_front() };
+            let Some(request) = next else {
                 empty += 1;
                 continue;
             };
-            (count, empty) = (count + 1, 0);
-            let Some(request) = (if is_new { self.gates.pass(request, now) } else { Some(request) }) else {
-                continue;
-            };
-            // The sender may have seen a newer catalog since this turn began.
-            if !self.routes.groups.contains_key(&request.group) {
-                self.follow_routes();
-            }
-            // New routes can use up the space that was there, and a batch must not overtake its notice.
-            let group = request.group;
-            if !self.selection.has_space(replica, group) || !self.notices.queue.has_space() {
-                self.refuse(request.requester);
-            } else if let Some(payload) = self.register(request, now) {
-                assert!(self.selection.push(replica, group, payload).is_ok(), "the ring had space");
+            count += 1;
+            empty = 0;
+            let passed = if is_new { self.gates.pass(request, now) } else { Some(request) };
+            if let Some(request) = passed {
+                self.submit(request, now, replica);
             }
         }
         count
+    }
+
+    /// Hands one batch to the replica, or refuses it.
+    #[inline]
+    fn submit(&mut self, request: Request, now: Instant, replica: &mut Producer<Demand>) {
+        // The sender may have seen a newer catalog since this turn began.
+        if !self.routes.groups.contains_key(&request.group) {
+            self.follow_routes();
+        }
+        // New routes can use up the space that was there, and a batch must not overtake its notice.
+        let group = request.group;
+        if !self.selection.has_space(replica, group) || !self.notices.queue.has_space() {
+            self.refuse(request.requester);
+        } else if let Some(payload) = self.register(request, now) {
+            assert!(self.selection.push(replica, group, payload).is_ok(), "the ring had space");
+        }
     }
 
     /// The next batch of one source.
@@ -176,9 +185,10 @@ impl Submitter {
             Some(0) => local.pop_front(),
             Some(_) => {
                 let Call { to, batch, is_write, mode, callback } = self.calls.try_recv().ok()?;
-                let payload = match is_write {
-                    true => Demand::Write { sequence: 0, body: Body::new(batch), growth: 0, left: now },
-                    false => Demand::read(0, batch, mode),
+                let payload = if is_write {
+                    Demand::Write { sequence: 0, body: Body::new(batch), growth: 0, left: now }
+                } else {
+                    Demand::read(0, batch, mode)
                 };
                 Some(Request { group: to.group(), payload, requester: Requester::Call(callback) })
             }
@@ -186,13 +196,11 @@ impl Submitter {
     }
 
     /// Gives a batch its group's next number and tells the matcher. Returns the batch for the replica, unless its group does not exist.
-    fn register(
-        &mut self,
-        Request { group, mut payload, requester }: Request,
-        now: Instant,
-    ) -> Option<Demand> {
+    fn register(&mut self, request: Request, now: Instant) -> Option<Demand> {
+        let Request { group, mut payload, requester } = request;
         let is_here = self.routes.front_ends.shard_map().of(group) == self.shard;
-        let Some(view) = self.routes.groups.get(&group).filter(|_| is_here) else {
+        let view = if is_here { self.routes.groups.get(&group) } else { None };
+        let Some(view) = view else {
             // A batch for a group that was unknown may also have come to the wrong shard.
             self.refuse(requester);
             return None;

@@ -61,7 +61,9 @@ impl Outbox {
         self.bytes -= weight;
         let before = self.gaps.pop_front().expect("there is a gap");
         let next = self.gaps.front_mut().unwrap_or(&mut self.parts);
-        before.into_iter().rev().for_each(|part| next.push_front(part));
+        for part in before.into_iter().rev() {
+            next.push_front(part);
+        }
     }
     #[inline]
     pub fn has_gaps(&self) -> bool {
@@ -82,7 +84,8 @@ impl Outbox {
     pub fn take(&mut self) -> Vec<Bytes> {
         self.close_small();
         let mut parts = std::mem::take(&mut self.spare);
-        let (mut space, ready) = (SEND_BYTES_MAX, self.gaps.front_mut().unwrap_or(&mut self.parts));
+        let mut space = SEND_BYTES_MAX;
+        let ready = self.gaps.front_mut().unwrap_or(&mut self.parts);
         while 0 < space
             && parts.len() < PARTS_MAX
             && let Some(first) = ready.front_mut()

@@ -333,7 +333,8 @@ impl Session {
     pub(crate) fn take_blocking(
         &mut self,
         context: &mut SessionContext,
-        (handle, op): (Handle, Op),
+        handle: Handle,
+        op: Op,
         args: Args,
         counts: &CommandCounts,
     ) -> Option<Taken> {

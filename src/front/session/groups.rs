@@ -83,7 +83,19 @@ pub(crate) struct Group {
     /// Whether it is in `Groups::open`.
     is_listed: bool,
     /// The last turn in which it was used, and that turn's time.
-    used: (u64, Instant),
+    used: Turn,
+}
+
+/// One call of [`Groups::refresh`].
+#[derive(Clone, Copy)]
+struct Turn {
+    /// Counts from 1.
+    number: u64,
+    began: Instant,
+}
+
+impl Turn {
+    const NONE: Turn = Turn { number: 0, began: Instant::ZERO };
 }
 
 /// What holds for all groups of the node in this turn.
@@ -131,7 +143,7 @@ pub(crate) struct Groups {
     /// The sums of `Gather::pending_bytes` and `Gather::pending_reply` over all groups.
     pending_bytes: u64,
     pending_reply: u64,
-    turn: (u64, Instant),
+    turn: Turn,
     /// The state that eviction examines next, and how many states were created since it last ran.
     hand: usize,
     created: usize,
@@ -158,13 +170,13 @@ impl Group {
             numbers: [0; 2],
             batches_max: usize::MAX,
             is_listed: false,
-            used: (0, Instant::ZERO),
+            used: Turn::NONE,
             view,
         }
     }
 
     /// Call it after the answered batches are accounted for, so that growth is never counted too low.
-    fn refresh(&mut self, turn: (u64, Instant), node: NodeState) {
+    fn refresh(&mut self, turn: Turn, node: NodeState) {
         if !self.partitions.is_empty() {
             self.sum_up_partitions();
         }
@@ -176,8 +188,8 @@ impl Group {
             None => {}
             Some(Coordination::Batched) => {
                 let partitions = self.partitions.len().min(LINGER_PARTITIONS_MAX) as u32;
-                let (few, linger_few) =
-                    (COMMANDS_PER_PARTITION * partitions, LINGER_PER_PARTITION * partitions);
+                let few = COMMANDS_PER_PARTITION * partitions;
+                let linger_few = LINGER_PER_PARTITION * partitions;
                 gather.lingering = Lingering { few, linger_few, open_max: CLASS_BATCHES_MAX, ..lingering };
                 gather.is_serial = true;
             }
@@ -229,10 +241,9 @@ impl Group {
                     ..GroupView::default()
                 });
             }
-            (self.reads_in_log, self.batches_max) = (
-                true,
-                if coordination == Coordination::Batched { CLASS_BATCHES_MAX } else { SINGLE_BATCHES_MAX },
-            );
+            self.reads_in_log = true;
+            self.batches_max =
+                if coordination == Coordination::Batched { CLASS_BATCHES_MAX } else { SINGLE_BATCHES_MAX };
             return;
         }
         // With one group and one front end, the replica holds the front end back through its ring instead.
@@ -312,7 +323,7 @@ impl Groups {
             answered: Vec::new(),
             pending_bytes: 0,
             pending_reply: 0,
-            turn: (0, Instant::ZERO),
+            turn: Turn::NONE,
             hand: 0,
             created: 0,
         }
@@ -374,13 +385,13 @@ impl Groups {
 
     /// Whether the last `refresh` was so long ago that the thread must have slept.
     pub fn is_outdated(&self, now: Instant) -> bool {
-        self.turn.1.after(FRESH_FOR) < now
+        self.turn.began.after(FRESH_FOR) < now
     }
 
     /// Accounts for the answered batches, and adopts new routes. Returns whether there were any.
     pub fn refresh(&mut self, now: Instant, settled: &Settled) -> bool {
-        let version = if self.turn.0 == 0 { 0 } else { self.version };
-        self.turn = (self.turn.0 + 1, now);
+        let version = if self.turn.number == 0 { 0 } else { self.version };
+        self.turn = Turn { number: self.turn.number + 1, began: now };
         for (kind, last) in [(Kind::Write, settled.writes.get()), (Kind::Read, settled.reads.get())] {
             while let Some((_, batch)) =
                 self.in_flight[kind as usize].pop_first_if(|number, _| *number <= last)
@@ -407,17 +418,21 @@ impl Groups {
         version != self.version
     }
 
-    fn settle(&mut self, kind: Kind, InFlight { group, number, body, begun, commands, left }: InFlight) {
-        self.answered.push((body, self.turn.1.since(begun)));
+    fn settle(&mut self, kind: Kind, batch: InFlight) {
+        let InFlight { group, number, body, begun, commands, left } = batch;
+        let now = self.turn.began;
+        self.answered.push((body, now.since(begun)));
         let handle = self.find(group).expect("a group with batches in flight keeps its state");
         let gather = &mut self.states[handle.0].gather;
         let (bytes, cost) = match kind {
-            Kind::Write => gather.settle_writes(number, left, self.turn.1),
+            Kind::Write => gather.settle_writes(number, left, now),
             Kind::Read => gather.reads.settle(number),
         };
-        if let Some(tuning) = self[handle].view.tuning.as_ref().filter(|_| kind == Kind::Write) {
+        if kind == Kind::Write
+            && let Some(tuning) = &self[handle].view.tuning
+        {
             // The average command has waited for half of the time that its batch was open.
-            tuning.count_answered(commands, bytes, self.turn.1.since(left) + left.since(begun) / 2);
+            tuning.count_answered(commands, bytes, now.since(left) + left.since(begun) / 2);
         }
         self.pending_bytes -= bytes as u64;
         self.pending_reply -= cost.reply;
@@ -430,11 +445,14 @@ impl Groups {
         self.is_single = routes.groups.len() == 1;
         for group in &mut self.states {
             // A group gets another view when it moves to this node or away from it.
-            let view = routes.groups.get(&group.id.group()).filter(|_| !group.id.is_class());
-            if let Some(view) = view.filter(|view| !Arc::ptr_eq(view, &group.view)) {
+            if !group.id.is_class()
+                && let Some(view) = routes.groups.get(&group.id.group())
+                && !Arc::ptr_eq(view, &group.view)
+            {
                 group.reads_in_log =
                     view.verification.is_some() || group.id == GROUP_ONE.into() && group.reads_in_log;
-                (group.largest, group.view) = (Largest::of(&view.extent), view.clone());
+                group.largest = Largest::of(&view.extent);
+                group.view = view.clone();
             }
             group.follow(&routes);
         }
@@ -445,11 +463,12 @@ impl Groups {
     fn evict(&mut self, now: Instant) {
         let steps = 4 + 2 * std::mem::take(&mut self.created);
         for _ in 0..steps.min(self.states.len() - 1) {
-            self.hand =
-                if (2..=self.states.len()).contains(&self.hand) { self.hand } else { self.states.len() };
+            if !(2..=self.states.len()).contains(&self.hand) {
+                self.hand = self.states.len();
+            }
             self.hand -= 1;
             let group = &self.states[self.hand];
-            if group.is_idle() && (KEPT_MAX < self.states.len() || KEPT_FOR <= now.since(group.used.1)) {
+            if group.is_idle() && (KEPT_MAX < self.states.len() || KEPT_FOR <= now.since(group.used.began)) {
                 self.handles.remove(&self.states.swap_remove(self.hand).id);
                 if let Some(moved) = self.states.get(self.hand) {
                     self.handles.insert(moved.id, Handle(self.hand));
@@ -474,7 +493,7 @@ impl Groups {
         let id = id.into();
         let handle = self.find(id).unwrap_or_else(|| self.create(id));
         let group = &mut self.states[handle.0];
-        if group.used.0 != self.turn.0 {
+        if group.used.number != self.turn.number {
             group.refresh(self.turn, self.node);
         }
         handle
@@ -578,13 +597,15 @@ impl Groups {
         if group.numbers[kind as usize] == 0 {
             self.numbered[kind as usize] += 1;
             group.numbers[kind as usize] = self.numbered[kind as usize];
-            if !std::mem::replace(&mut group.is_listed, true) {
+            if !group.is_listed {
+                group.is_listed = true;
                 self.open.push(group.id);
             }
             group.has_contents[kind as usize] = group.class.is_some() || group.id.is_class();
         }
         if group.has_contents[kind as usize] {
-            let (position, offset) = (group.queue(kind).count(), group.queue(kind).len());
+            let position = group.queue(kind).count();
+            let offset = group.queue(kind).len();
             group.contents[kind as usize].enter(self.connection, position, offset);
         }
         (group.numbers[kind as usize], group.queue(kind).count())
@@ -622,14 +643,17 @@ impl Groups {
     /// Moves the reads after `mark` to the write batch. Returns the number of the read batch and their new place.
     pub fn demote(&mut self, handle: Handle, mark: &Mark) -> (u64, (u64, u32)) {
         let place = self.place(handle, Kind::Write);
-        let (group, reads) = (&mut self.states[handle.0], Kind::Read as usize);
+        let group = &mut self.states[handle.0];
+        let reads = Kind::Read as usize;
         let id = group.numbers[reads];
         group.gather.demote(mark);
         group.contents[reads].end_at(group.gather.reads.count(), group.gather.reads.len());
         if group.gather.reads.count() == 0 {
             // The number is free again unless another group has taken a later one. So an only group's numbers have no holes.
             group.numbers[reads] = 0;
-            self.numbered[reads] -= u64::from(self.numbered[reads] == id);
+            if self.numbered[reads] == id {
+                self.numbered[reads] -= 1;
+            }
         }
         (id, place)
     }
@@ -672,13 +696,15 @@ impl Groups {
                 (Kind::Write, sequence, body.bytes().clone(), *left)
             }
             Demand::Read { id, body } | Demand::ReadAs { id, body, .. } => {
-                (Kind::Read, id, body.clone(), self.turn.1)
+                (Kind::Read, id, body.clone(), self.turn.began)
             }
             Demand::Group(_) => unreachable!("a road makes only batches"),
         };
         let group = &mut self.states[handle.0];
-        let own = std::mem::replace(number, std::mem::take(&mut group.numbers[kind as usize]));
-        let (commands, left) = (group.queue(kind).last_count(), self.turn.1.max(begun));
+        let front_end_number = std::mem::take(&mut group.numbers[kind as usize]);
+        let own = std::mem::replace(number, front_end_number);
+        let commands = group.queue(kind).last_count();
+        let left = self.turn.began.max(begun);
         if let Some(tuning) = &group.view.tuning {
             tuning.count_sent(commands, is_stale);
         }

@@ -159,56 +159,62 @@ impl Session {
         // In this order, because a reply counts as unsent before it counts as answered.
         let answered = self.flow.answered();
         self.output.release(answered);
-        let (unsent, before) = (self.flow.unsent(), self.output.reserved());
+        let unsent = self.flow.unsent();
+        let reserved_before = self.output.reserved();
         let counts = CommandCounts { planned: self.output.planned, answered };
-        let (mut used, mut commands) = (0, 0);
-        (context.composed, context.groups.connection) = (0, self.conn_id);
-        let mut stop = match self.fairness.question.is_some() && !self.take_contention(context, answered) {
-            true => Some(Stop::Waiting),
-            false if bytes.is_empty() => None,
-            false => self.prepare_login(context, &counts),
+        context.composed = 0;
+        context.groups.connection = self.conn_id;
+
+        let outcome = match self.prepare_run(context, bytes, &counts) {
+            Some(stop) => RunOutcome { used: 0, commands: 0, stop },
+            None => self.take_commands(parser, context, bytes, &counts, unsent),
         };
+
+        context.counters.commands += outcome.commands as u64;
+        context.flush_replies();
+        self.note(context, outcome.commands);
+        self.output.end_run(reserved_before);
+        outcome
+    }
+
+    /// Settles what must be known before the first command of a run. Returns why the run cannot begin, if so.
+    #[inline(always)]
+    fn prepare_run(
+        &mut self,
+        context: &mut SessionContext,
+        bytes: &[u8],
+        counts: &CommandCounts,
+    ) -> Option<Stop> {
+        if self.fairness.question.is_some() && !self.take_contention(context, counts.answered) {
+            return Some(Stop::Waiting);
+        }
+        if bytes.is_empty() {
+            return None;
+        }
+        self.prepare_login(context, counts)
+    }
+
+    /// Parses and takes one command after another, until the input ends or the connection must stop.
+    #[inline(always)]
+    fn take_commands(
+        &mut self,
+        parser: &mut Parser,
+        context: &mut SessionContext,
+        bytes: &[u8],
+        counts: &CommandCounts,
+        unsent: u64,
+    ) -> RunOutcome {
+        let mut used = 0;
+        let mut commands = 0;
         let stop = loop {
-            if let Some(stop) = stop.take().or(self.input.is_closing.then_some(Stop::Closing)) {
+            if let Some(stop) = self.reason_to_stop(context, commands, counts.answered, unsent) {
                 break stop;
             }
-            if !context.has_space() {
-                break Stop::Full;
-            }
-            if context.options.turn_commands_max <= commands || COMPOSED_BYTES_MAX <= context.composed {
-                break Stop::Budget;
-            }
-            let is_spanning = self.current.span.as_ref().is_some_and(|span| answered < span.resume_at);
-            let is_staging = self.current.upload.as_ref().is_some_and(|upload| answered < upload.resume_at);
-            if context.options.pipeline_max <= self.output.planned - answered || is_spanning || is_staging {
-                break Stop::Waiting;
-            }
-            if self.output.is_full(context, unsent) {
-                break Stop::Unread;
-            }
+            let input = &bytes[used..];
             let limits =
                 if self.login.is_authenticated { &context.options.limits } else { &Limits::UNAUTHENTICATED };
-            match parser.parse(&bytes[used..], limits) {
-                Ok(Parsed::Command { used: length }) => {
-                    if self.settings.database != 0 {
-                        databases::qualify_keys(parser, &bytes[used..], self.settings.database);
-                    }
-                    let args = Args { parser, bytes: &bytes[used..] };
-                    self.in_flight.partitions.has_more = used + length < bytes.len();
-                    if let Taken::Not(stop) = self.take(context, args, &counts) {
-                        break stop;
-                    }
-                    if self.output.failure.is_some() {
-                        self.count_failure(context, args);
-                    }
-                    if let Some(Transaction::Failed(refused)) = &mut self.transaction {
-                        refused.add_input(context, args);
-                    }
-                    self.end_blocking(context, true);
-                    (self.current.upload, self.login.is_charged) = (None, false);
-                    used += length;
-                    commands += 1;
-                }
+            let length = match parser.parse(input, limits) {
+                Ok(Parsed::Command { used: length }) => length,
                 Ok(Parsed::Partial { .. }) => break Stop::Starved,
                 Err(error) => {
                     context.counters.protocol_errors += 1;
@@ -217,13 +223,64 @@ impl Session {
                     used = bytes.len();
                     break Stop::Closing;
                 }
+            };
+            if self.settings.database != 0 {
+                databases::qualify_keys(parser, input, self.settings.database);
             }
+            let args = Args { parser, bytes: input };
+            self.in_flight.partitions.has_more = length < input.len();
+            if let Taken::Not(stop) = self.take(context, args, counts) {
+                break stop;
+            }
+            self.end_command(context, args);
+            used += length;
+            commands += 1;
         };
-        context.counters.commands += commands as u64;
-        context.flush_replies();
-        self.note(context, commands);
-        self.output.end_run(before);
         RunOutcome { used, commands, stop }
+    }
+
+    /// Why a run that has taken `commands` commands cannot take another, if so.
+    #[inline(always)]
+    fn reason_to_stop(
+        &self,
+        context: &SessionContext,
+        commands: usize,
+        answered: u64,
+        unsent: u64,
+    ) -> Option<Stop> {
+        if self.input.is_closing {
+            return Some(Stop::Closing);
+        }
+        if !context.has_space() {
+            return Some(Stop::Full);
+        }
+        if context.options.turn_commands_max <= commands || COMPOSED_BYTES_MAX <= context.composed {
+            return Some(Stop::Budget);
+        }
+        let is_spanning = self.current.span.as_ref().is_some_and(|span| answered < span.resume_at);
+        let is_staging = self.current.upload.as_ref().is_some_and(|upload| answered < upload.resume_at);
+        let is_pipeline_full = context.options.pipeline_max <= self.output.planned - answered;
+        if is_pipeline_full || is_spanning || is_staging {
+            return Some(Stop::Waiting);
+        }
+        if self.output.is_full(context, unsent) {
+            return Some(Stop::Unread);
+        }
+        None
+    }
+
+    /// Accounts for a command that was taken, and resets the state that lasts for one command.
+    #[inline(always)]
+    fn end_command(&mut self, context: &mut SessionContext, args: Args) {
+        if self.output.failure.is_some() {
+            self.count_failure(context, args);
+        }
+        if let Some(Transaction::Failed(refused)) = &mut self.transaction {
+            refused.add_input(context, args);
+        }
+        self.end_blocking(context, true);
+        self.current.upload = None;
+        self.login.is_charged = false;
     }
 
     /// What CLIENT LIST shows of the run.
@@ -231,7 +288,8 @@ impl Session {
         if 0 < commands
             && let Some(Some(identity)) = context.directory.get_mut(self.conn_id as usize)
         {
-            (identity.active, identity.command) = (context.now, self.input.last_command);
+            identity.active = context.now;
+            identity.command = self.input.last_command;
             identity.queued = self.transaction.as_ref().map(Transaction::queued);
         }
     }
@@ -248,10 +306,11 @@ impl Session {
         {
             return taken;
         }
-        match self.probe_outcome(counts.answered) {
-            None => return Taken::Not(Stop::Waiting),
-            Some(is_taken) if is_taken || args.len() == 0 => return Taken::Yes,
-            Some(_) => {}
+        let Some(is_answered_by_probe) = self.probe_outcome(counts.answered) else {
+            return Taken::Not(Stop::Waiting);
+        };
+        if is_answered_by_probe || args.len() == 0 {
+            return Taken::Yes;
         }
         let Some(command) = table::find(args.at(0)) else { return self.take_unknown(context, args) };
         self.input.last_command = command.name;
@@ -287,25 +346,41 @@ impl Session {
         }
         match command.kind {
             Kind::Local(what @ (Local::Ifversion | Local::Receipt)) => {
-                return self.take_for_queue(context, what, args, counts);
+                self.take_for_queue(context, what, args, counts)
             }
-            Kind::Data(Op::Once) => return self.take_named(context, command, args, counts),
-            Kind::Data(op) => return self.take_data(context, (command, op), args, counts),
-            _ if context.loading && !command.flags.has(Flags::LOADING) && !is_open && !self.is_subscriber => {
-                self.reject(context, Some(command), context.loading_error(FIRST));
-            }
-            _ if ARGUMENT_BYTES_MAX < longest_argument(args) => {
-                self.reject(context, Some(command), &upload::not_a_value(longest_argument(args)));
-            }
-            Kind::Local(Local::Client) if !local::connections::is_ready(self, context, args) => {
-                return Taken::Not(Stop::Full);
-            }
-            _ if self.transaction.is_some() && !ends_transaction(command) => {
-                return self.queue(context, command, FIRST, args);
-            }
-            Kind::Local(what) => return self.take_local(context, what, args, counts),
+            Kind::Local(what) => self.admit_local(context, command, what, args, counts),
+            Kind::Data(Op::Once) => self.take_named(context, command, args, counts),
+            Kind::Data(op) => self.take_data(context, command, op, args, counts),
         }
-        Taken::Yes
+    }
+
+    /// Refuses, queues or runs a command that the front end answers itself.
+    fn admit_local(
+        &mut self,
+        context: &mut SessionContext,
+        command: &'static Command,
+        what: Local,
+        args: Args,
+        counts: &CommandCounts,
+    ) -> Taken {
+        let runs_while_loading =
+            command.flags.has(Flags::LOADING) || command.flags.has(Flags::NO_AUTH) || self.is_subscriber;
+        if context.loading && !runs_while_loading {
+            self.reject(context, Some(command), context.loading_error(FIRST));
+            return Taken::Yes;
+        }
+        let longest = longest_argument(args);
+        if ARGUMENT_BYTES_MAX < longest {
+            self.reject(context, Some(command), &upload::not_a_value(longest));
+            return Taken::Yes;
+        }
+        if what == Local::Client && !local::connections::is_ready(self, context, args) {
+            return Taken::Not(Stop::Full);
+        }
+        if self.transaction.is_some() && !ends_transaction(command) {
+            return self.queue(context, command, FIRST, args);
+        }
+        self.take_local(context, what, args, counts)
     }
 
     fn take_local(
@@ -345,7 +420,8 @@ impl Session {
     fn take_data(
         &mut self,
         context: &mut SessionContext,
-        (command, op): (&'static Command, Op),
+        command: &'static Command,
+        op: Op,
         args: Args,
         counts: &CommandCounts,
     ) -> Taken {
@@ -353,7 +429,7 @@ impl Session {
             Target::Group(handle) => handle,
             Target::Several => {
                 self.fallback.last_read.is_eventual &= !op.is_read();
-                return self.begin_span(context, (command, op), args, counts);
+                return self.begin_span(context, command, op, args, counts);
             }
             Target::Refused(error) => return self.refuse(context, command, error),
         };
@@ -364,21 +440,21 @@ impl Session {
             Op::Exec => return self.exec(context, handle, None, counts),
             _ if self.transaction.is_some() => return self.queue(context, command, handle, args),
             Op::Watch => return self.watch(context, handle, args, counts),
-            Op::Publish | Op::Spublish => return self.publish(context, (handle, op), args, counts),
+            Op::Publish | Op::Spublish => return self.publish(context, handle, op, args, counts),
             _ if names_index(op) && context.groups[handle].id.is_class() => {
-                return self.take_scattered(context, (handle, op), args, counts);
+                return self.take_scattered(context, handle, op, args, counts);
             }
             _ => {}
         }
         let may_block = matches!(op, Op::ModelAggregate | Op::ModelParams | Op::ModelInfo);
         if (may_block || command.flags.has(Flags::BLOCKING))
-            && let Some(taken) = self.take_blocking(context, (handle, op), args, counts)
+            && let Some(taken) = self.take_blocking(context, handle, op, args, counts)
         {
             return taken;
         }
         let mut submission = context.submission(handle, op, args.from(1));
         if context.groups[handle].class.is_some() {
-            self.choose_destination(context, &mut submission, (args, 1), counts);
+            self.choose_destination(context, &mut submission, args, 1, counts);
         }
         let outcome = self.submit(context, submission, args.from(1), counts);
         self.taken(context, outcome)

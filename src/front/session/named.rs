@@ -182,7 +182,7 @@ impl Session {
         largest.note(bytes, name.op, arguments.clone());
         let mut inner = Submission { handle, op: name.op, bytes, cost, is_part: false };
         if context.groups[handle].class.is_some() {
-            self.choose_destination(context, &mut inner, (args, COMMAND_AT + 1), counts);
+            self.choose_destination(context, &mut inner, args, COMMAND_AT + 1, counts);
         }
         match self.submit_as(context, name, inner, arguments, counts) {
             Ok(()) => count_receivers(context, name.op, args.get(COMMAND_AT + 1).unwrap_or_default()),

@@ -72,9 +72,11 @@ impl Output {
     /// Whether the client must read some replies before it gets more.
     #[inline]
     pub(super) fn is_full(&self, context: &SessionContext, unsent: u64) -> bool {
-        context.options.unsent_bytes_max <= unsent + self.reserved
-            || ((0 < unsent || SHARE_BYTES < self.reserved)
-                && context.options.unsent_bytes_total_max < context.unsent)
+        if context.options.unsent_bytes_max <= unsent + self.reserved {
+            return true;
+        }
+        let is_within_share = unsent == 0 && self.reserved <= SHARE_BYTES;
+        !is_within_share && context.options.unsent_bytes_total_max < context.unsent
     }
 
     /// Whether the current command gets no reply. Call it once for each command.
@@ -142,7 +144,8 @@ impl Session {
     pub fn give_up(&mut self, context: &mut SessionContext, text: &str) {
         self.output.replies = Replies::On;
         self.error(context, text);
-        (self.input.is_closing, self.input.is_malformed) = (true, true);
+        self.input.is_closing = true;
+        self.input.is_malformed = true;
     }
 
     /// Answers a command with an error.
@@ -155,15 +158,17 @@ impl Session {
     /// Counts a command for the store that was refused before it reached a batch, in the group of its first key.
     #[cold]
     pub(super) fn count_failure(&mut self, context: &SessionContext, args: Args) {
-        let (Some(reason), Some(outer)) = (self.output.failure.take(), args.get(0).and_then(table::find))
-        else {
-            return;
-        };
+        let Some(reason) = self.output.failure.take() else { return };
+        let Some(outer) = args.get(0).and_then(table::find) else { return };
         let (command, first) = named(outer, args.from(1));
-        let (Kind::Data(op), false) = (command.kind, self.login.is_console) else { return };
+        let Kind::Data(op) = command.kind else { return };
+        if self.login.is_console {
+            return;
+        }
         let group = match (op.keys(args.from(first)).next(), context.groups.routes()) {
             (Some(key), Some(routes)) => routes.router.group_of(key),
-            _ => self.output.queued_for.filter(|_| op == Op::Exec).unwrap_or(GROUP_ONE),
+            _ if op == Op::Exec => self.output.queued_for.unwrap_or(GROUP_ONE),
+            _ => GROUP_ONE,
         };
         context.front_ends.statistics().outcomes.count_failure(group, reason, 1, u32::from(!op.is_read()));
     }

@@ -159,7 +159,8 @@ impl Session {
     pub(super) fn take_scattered(
         &mut self,
         context: &mut SessionContext,
-        (coordinator, op): (Handle, Op),
+        coordinator: Handle,
+        op: Op,
         args: Args,
         counts: &CommandCounts,
     ) -> Taken {
@@ -189,7 +190,8 @@ impl Session {
         &mut self,
         context: &mut SessionContext,
         command: &mut Submission,
-        (args, first): (Args, usize),
+        args: Args,
+        first: usize,
         counts: &CommandCounts,
     ) {
         match context.groups[command.handle].id.coordination() {

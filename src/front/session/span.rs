@@ -195,7 +195,8 @@ impl Session {
     pub(crate) fn begin_span(
         &mut self,
         context: &mut SessionContext,
-        (command, op): (&'static Command, Op),
+        command: &'static Command,
+        op: Op,
         args: Args,
         counts: &CommandCounts,
     ) -> Taken {

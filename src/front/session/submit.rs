@@ -53,12 +53,13 @@ impl Session {
         {
             return outcome;
         }
-        let Submission { handle, op, bytes, cost, is_part } = submission;
-        let (is_read, reply, bytes) = (op.is_read(), cost.reply, bytes + scope_bytes);
+        let Submission { handle, op, cost, is_part, .. } = submission;
+        let bytes = submission.bytes + scope_bytes;
+        let is_read = op.is_read();
         if !self.in_flight.sequence.enter(context.groups[handle].id, counts.answered, is_part) {
             return Err(Refusal::Wait(Stop::Waiting));
         }
-        self.check_reply_space(context, handle, reply).map_err(Refusal::Wait)?;
+        self.check_reply_space(context, handle, cost.reply).map_err(Refusal::Wait)?;
         let (mode, is_logged) = self.choose_way(&context.groups[handle], op, counts.answered)?;
         let is_sampled = context.groups[handle].samples_reads
             && !is_logged
@@ -72,34 +73,25 @@ impl Session {
             let can_wait = !is_part && counts.answered < self.in_flight.sequence.newest.last();
             Self::admit_near_limit(context, handle, bytes, can_wait)?;
         }
-        let (group, newest) = (&context.groups[handle], &mut self.in_flight.sequence.newest);
+        let group = &context.groups[handle];
         self.fallback.last_read.note_class(group, is_read, is_part);
         if group.is_full_by(cost.growth) {
             return Err(Refusal::Error(context.refuse_as_full()));
         }
-        let kind = if !is_logged && newest.write <= counts.answered && !group.reads_in_log {
-            self.enter_read_batch(context, (handle, op, mode), (bytes, reply), counts)?;
-            BatchKind::Read
-        } else {
-            context.make_space((handle, BatchKind::Write), bytes, reply)?;
-            if context.groups[handle].id.is_class() {
-                self.in_flight
-                    .partitions
-                    .enter_batch(&context.groups[handle], counts.answered < newest.write)?;
-            }
-            context.groups[handle].largest.note(bytes, op, args.clone());
-            newest.write = self.output.planned + 1;
-            self.in_flight.written.note(&context.groups[handle], op);
-            context.counters.writes += u64::from(!is_read);
-            context.counters.reads_in_log += u64::from(is_read);
+        let is_behind_write = counts.answered < self.in_flight.sequence.newest.write;
+        let kind = if is_logged || is_behind_write || group.reads_in_log {
+            self.enter_write_batch(context, Submission { bytes, ..submission }, is_behind_write, &args)?;
             BatchKind::Write
+        } else {
+            self.enter_read_batch(context, Submission { bytes, ..submission }, mode, counts)?;
+            BatchKind::Read
         };
         if is_sampled {
-            context.report_use((handle, kind), op, args.clone());
+            context.report_use(handle, kind, op, args.clone());
         }
-        self.output.reserve(reply);
+        self.output.reserve(cost.reply);
         let flags = self.read_flags(&context.groups[handle], submission, kind, mode);
-        self.append(context, submission, (kind, flags), args);
+        self.append(context, submission, kind, flags, args);
         Ok(())
     }
 
@@ -112,7 +104,8 @@ impl Session {
         kind: BatchKind,
         mode: ReadMode,
     ) -> u8 {
-        let (Submission { op, is_part, .. }, mut flags) = (submission, 0);
+        let Submission { op, is_part, .. } = submission;
+        let mut flags = 0;
         if is_part && balance::can_report(op) {
             let is_checked = group.class.is_some() && !self.settings.read_mode.allows_stale();
             flags = if is_checked { FLAG_BALANCE } else { 0 };
@@ -125,19 +118,46 @@ impl Session {
         flags
     }
 
+    /// Makes space for a command in the write batch of its group, and records it as the connection's newest write.
+    #[inline(always)]
+    fn enter_write_batch<'a>(
+        &mut self,
+        context: &mut SessionContext,
+        submission: Submission,
+        is_behind_write: bool,
+        args: &(impl Iterator<Item = &'a [u8]> + Clone),
+    ) -> Result<(), Refusal> {
+        let Submission { handle, op, bytes, cost, .. } = submission;
+        context.make_space((handle, BatchKind::Write), bytes, cost.reply)?;
+        let group = &mut context.groups[handle];
+        if group.id.is_class() {
+            self.in_flight.partitions.enter_batch(group, is_behind_write)?;
+        }
+        group.largest.note(bytes, op, args.clone());
+        self.in_flight.sequence.newest.write = self.output.planned + 1;
+        self.in_flight.written.note(group, op);
+        context.counters.writes += u64::from(!op.is_read());
+        context.counters.reads_in_log += u64::from(op.is_read());
+        Ok(())
+    }
+
+    /// Makes space for a command in the read batch of its group, and records it as the connection's newest read.
     #[inline(always)]
     pub(super) fn enter_read_batch(
         &mut self,
         context: &mut SessionContext,
-        (handle, op, mode): (Handle, Op, ReadMode),
-        (bytes, reply): (usize, u64),
+        submission: Submission,
+        mode: ReadMode,
         counts: &CommandCounts,
     ) -> Result<(), Refusal> {
+        let Submission { handle, op, bytes, cost, .. } = submission;
         let newest = &mut self.in_flight.sequence.newest;
         let is_search = op.group() == Group::Search;
-        let ((last_batch, was_search), isolates) = (newest.read_batch, context.groups[handle].isolates_reads);
+        let (last_batch, was_search) = newest.read_batch;
+        let isolates = context.groups[handle].isolates_reads;
         // Later batches can overtake a search, and a read that waits for the disk.
-        let running = ((was_search || isolates) && counts.answered < newest.read).then_some(last_batch);
+        let can_be_overtaken = (was_search || isolates) && counts.answered < newest.read;
+        let running = can_be_overtaken.then_some(last_batch);
         if running.is_some() && is_search != was_search {
             return Err(Refusal::Wait(Stop::Waiting));
         }
@@ -149,12 +169,13 @@ impl Session {
             newest.mark =
                 (newest.read <= counts.answered).then(|| context.groups[handle].gather.reads.mark());
         }
-        context.make_space((handle, BatchKind::Read), bytes, reply)?;
+        context.make_space((handle, BatchKind::Read), bytes, cost.reply)?;
         let batch = context.groups[handle].gather.reads.number();
         if running.is_some_and(|running| running != batch) {
             return Err(Refusal::Wait(Stop::Waiting));
         }
-        (newest.read, newest.read_batch) = (self.output.planned + 1, (batch, is_search));
+        newest.read = self.output.planned + 1;
+        newest.read_batch = (batch, is_search);
         context.counters.reads += 1;
         context.counters.reads_by_mode[mode.index()] += 1;
         Ok(())
@@ -166,7 +187,8 @@ impl Session {
         &mut self,
         context: &mut SessionContext,
         submission: Submission,
-        (kind, flags): (BatchKind, u8),
+        kind: BatchKind,
+        flags: u8,
         args: impl Iterator<Item = &'a [u8]> + Clone,
     ) {
         let Submission { handle, op, cost, is_part, .. } = submission;
@@ -202,12 +224,14 @@ impl Session {
         handle: Handle,
         counts: &CommandCounts,
     ) -> Result<(), Refusal> {
-        let (newest, reads) = (&mut self.in_flight.sequence.newest, &context.groups[handle].gather.reads);
+        let newest = &mut self.in_flight.sequence.newest;
+        let reads = &context.groups[handle].gather.reads;
         let Some(mark) = newest.mark.filter(|mark| counts.planned < newest.read && reads.holds(mark)) else {
             return Err(Refusal::Wait(Stop::Waiting));
         };
         context.make_space((handle, BatchKind::Write), reads.len(), reads.reply())?;
-        let ((id, (batch, first)), mut moved) = (context.groups.demote(handle, &mark), 0);
+        let (id, (batch, first)) = context.groups.demote(handle, &mark);
+        let mut moved = 0;
         for plan in &mut context.plans {
             if let Plan::Read(range) = *plan
                 && range.batch == id

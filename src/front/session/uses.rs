@@ -47,7 +47,8 @@ impl SessionContext {
     #[inline(never)]
     pub(super) fn report_use<'a>(
         &mut self,
-        (handle, kind): (Handle, BatchKind),
+        handle: Handle,
+        kind: BatchKind,
         op: Op,
         args: impl Iterator<Item = &'a [u8]> + Clone,
     ) {

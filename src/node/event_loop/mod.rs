@@ -99,13 +99,16 @@ impl Running {
         core.watch.beat();
         if self.report_at <= driver.now() {
             self.report_at = driver.now().after(REPORT_EVERY);
-            let warnings = core.agents.iter_mut().flat_map(|agent| agent.take_warnings());
-            warnings.for_each(|what| core.watch.warn(what));
+            for warning in core.agents.iter_mut().flat_map(|agent| agent.take_warnings()) {
+                core.watch.warn(warning);
+            }
             core.watch.report(&core.agents, driver);
         }
         if 0 < done || has_completed {
             core.watch.look();
-            core.neighbours.iter().for_each(|doorbell| doorbell.ring());
+            for doorbell in &core.neighbours {
+                doorbell.ring();
+            }
         }
         done
     }
@@ -121,7 +124,8 @@ impl Running {
 /// The clock is read after agents that did something: most have nothing to do in most turns, and reading it would cost more than they.
 fn work(core: &mut Core, driver: &mut dyn Driver) -> usize {
     let start = clock::monotonic();
-    let (mut done, mut begun) = (0, start);
+    let mut done = 0;
+    let mut begun = start;
     for (index, agent) in core.agents.iter_mut().enumerate() {
         place::enter_agent(agent.name());
         let worked = agent.work(driver);
@@ -133,7 +137,9 @@ fn work(core: &mut Core, driver: &mut dyn Driver) -> usize {
         done += worked;
     }
     if start.after(PAUSE_MIN) <= begun {
-        core.agents.iter_mut().for_each(|agent| agent.resume(begun, begun.since(start)));
+        for agent in &mut core.agents {
+            agent.resume(begun, begun.since(start));
+        }
     }
     done
 }

@@ -61,7 +61,9 @@ impl Agent for Wakeups {
     }
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
         for (arrivals, seen, reader) in &mut self.rings {
-            if std::mem::replace(seen, arrivals.count()) != *seen {
+            let count = arrivals.count();
+            if *seen != count {
+                *seen = count;
                 reader.ring();
             }
         }

@@ -59,7 +59,7 @@ use quorate_core::wire::current_membership::SharedMembership;
 use quorate_core::wire::grouped::Selection;
 use quorate_core::wire::hop::{
     Answer, Decided, Demand, Feedback, Keep, Kept, LogFetch, LogFetched, Opened, Outgoing, PeerCounters,
-    Stored,
+    SnapshotId, Stored,
 };
 use quorate_core::wire::level::LANE as LEVEL_LANE;
 use quorate_core::wire::{Batch, Entry, Message, Record, forward};
@@ -403,7 +403,9 @@ impl ReplicaAgent {
             self.count_durable(now, durable);
             count += 1;
         }
-        count += self.hear_disks(now, wall) + self.host(now) + self.hear_stores(now);
+        count += self.hear_disks(now, wall);
+        count += self.host(now);
+        count += self.hear_stores(now);
         let changed = self.hear_links(now);
         count += changed + self.monitor(now, wall, 0 < changed);
         if !self.draining && self.observed.drain.get() != 0 {
@@ -422,25 +424,36 @@ impl ReplicaAgent {
             self.following.is_witness = current.membership.witnesses.contains(self.shard.origin().node);
             self.review_subscription_peers();
         }
-        let (mut lost, mut linked) = (NodeSet::default(), NodeSet::default());
+        let mut lost = NodeSet::default();
+        let mut linked = NodeSet::default();
         for &place in &self.near {
-            let ((peer, counters), seen) = (&self.observed.peers[place], &mut self.lost_seen[place]);
+            let (peer, counters) = &self.observed.peers[place];
             let losses = counters.lost.get();
-            lost.extend((std::mem::replace(seen, losses) != losses).then_some(*peer));
-            linked.extend((counters.level.get() != 0).then_some(*peer));
+            if self.lost_seen[place] != losses {
+                self.lost_seen[place] = losses;
+                lost.insert(*peer);
+            }
+            if counters.level.get() != 0 {
+                linked.insert(*peer);
+            }
         }
         let before = std::mem::replace(&mut self.linked, linked);
         if before != linked {
             self.review_subscription_peers();
         }
-        before.without(linked).iter().for_each(|peer| self.probing.sensor.count_reset(peer.0));
+        for peer in before.without(linked).iter() {
+            self.probing.sensor.count_reset(peer.0);
+        }
         self.greet_members(linked.without(before), lost);
         let is_news = self.is_shared() && self.shard.links(now, linked);
         if is_news {
-            self.send_catalog(NodeSet(linked.0 & !before.0));
+            self.send_catalog(linked.without(before));
         }
-        lost.iter().for_each(|peer| self.shard.lost(now, peer));
-        for peer in NodeSet(lost.0 | (linked.0 ^ before.0)).iter() {
+        for peer in lost.iter() {
+            self.shard.lost(now, peer);
+        }
+        let changed = NodeSet(linked.0 ^ before.0);
+        for peer in lost.or(changed).iter() {
             self.hosting.remotes.lost(peer);
         }
         lost.len() + usize::from(is_news)
@@ -470,7 +483,8 @@ impl ReplicaAgent {
             }
             count += 1;
         }
-        count += self.take_kept(now) + self.shard.take_results();
+        count += self.take_kept(now);
+        count += self.shard.take_results();
         while let Ok(question) = self.ports.questions.try_recv() {
             self.answer_question(now, wall, question);
             count += 1;
@@ -557,14 +571,12 @@ impl ReplicaAgent {
             Kept::Send { group, to, body } => self.relay_out(group, to, &body),
             Kept::StepDown(group) => self.step_down(now, group),
             Kept::Fetched { job, group, chunk } => {
-                let found = chunk.map_or(Fetched::Gone, |(id, total, offset, body)| Fetched::Chunk {
-                    slot: id.slot,
-                    term: id.term,
-                    stamp: id.stamp,
-                    offset,
-                    total,
-                    body,
-                });
+                let found = match chunk {
+                    Some((SnapshotId { slot, term, stamp, .. }, total, offset, body)) => {
+                        Fetched::Chunk { slot, term, stamp, offset, total, body }
+                    }
+                    None => Fetched::Gone,
+                };
                 self.shard.fetched(now, group, job, found);
             }
         }
@@ -581,7 +593,9 @@ impl ReplicaAgent {
             }
             let core_of = |id| self.shard.replica(id).map(|replica| &replica.engine);
             self.hosting.remotes.settle(now, self.linked, core_of, &mut self.effects);
-            self.tap.iter_mut().for_each(|tap| tap.observe(&mut self.effects));
+            if let Some(tap) = &mut self.tap {
+                tap.observe(&mut self.effects);
+            }
             self.classes.observe(now, self.shard.origin(), &self.effects);
             let is_volatile = self.observed.is_volatile && !self.require_sync();
             self.hand_over();
@@ -645,20 +659,23 @@ impl Agent for ReplicaAgent {
         Ok(())
     }
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
-        let (now, wall) = (driver.now(), driver.clock());
+        let now = driver.now();
+        let wall = driver.clock();
         self.now = now;
         self.blocked_at = self.is_blocked().then_some(now);
         if self.blocked_at.is_some() {
             return 0;
         }
-        let count = if self.waiting.keeps.len() < KEEPS_WAITING_MAX {
+        let mut count = if self.waiting.keeps.len() < KEEPS_WAITING_MAX {
             let observed = self.hear(now, wall);
             self.correct_clock(now, wall);
             observed + self.take(now, wall, || driver.fresh())
         } else {
             self.take_kept(now) + self.monitor(now, wall, false)
         };
-        let count = count + self.probe(now, wall) + self.share_subscriptions(now) + self.flush_outgoing();
+        count += self.probe(now, wall);
+        count += self.share_subscriptions(now);
+        count += self.flush_outgoing();
         if count == 0 && self.groups_deadline().is_none_or(|at| now < at) {
             return 0;
         }

@@ -237,7 +237,7 @@ impl<E: ProtocolExt> GroupReplica<E> {
     }
     /// The clock for this group's timestamps. A core that checks timestamps itself keeps the own clock, which Byzantine peers cannot move.
     pub(super) fn clock(&self, own: Stamp, corrected: Option<Stamp>) -> Stamp {
-        corrected.filter(|_| !self.capabilities.is_byzantine()).unwrap_or(own)
+        if self.capabilities.is_byzantine() { own } else { corrected.unwrap_or(own) }
     }
     /// Whether a request must restart the core's timers. An idle group without a leader delays its election until then.
     pub(super) fn needs_wake(&self) -> bool {
@@ -250,7 +250,9 @@ impl<E: ProtocolExt> GroupReplica<E> {
     /// Moves the latencies to `sum`, and frees the buffers that an idle group does not need.
     pub(super) fn fold_timings(&mut self, sum: &mut Timings) {
         sum.add(&self.quorum, &self.trips.nanos);
-        (self.quorum, self.trips, self.output) = (timings::unallocated(), Trips::new(), Output::default());
+        self.quorum = timings::unallocated();
+        self.trips = Trips::new();
+        self.output = Output::default();
         self.proposed.shrink_to_fit();
         self.modes.stale.shrink();
     }
@@ -269,10 +271,12 @@ impl<E: ProtocolExt> GroupReplica<E> {
     }
     /// The node that gets this node's batches, if there is one now.
     pub(super) fn proposer(&self) -> Option<NodeId> {
-        match () {
-            _ if self.era.is_stopped || self.era.is_empty => None,
-            _ if self.submits_locally() => Some(self.route.origin().node),
-            _ => self.leader,
+        if self.era.is_stopped || self.era.is_empty {
+            None
+        } else if self.submits_locally() {
+            Some(self.route.origin().node)
+        } else {
+            self.leader
         }
     }
     /// Whether the own core takes batches now.
@@ -290,11 +294,11 @@ impl<E: ProtocolExt> GroupReplica<E> {
         let view = if self.rebroadcasts() { self.engine.standing().term } else { 0 };
         if self.view != view {
             // What was proposed in the last one may have come to nothing.
-            (self.view, self.leader) = (view, None);
+            self.view = view;
+            self.leader = None;
             self.route.follow(None);
             self.trips.clear();
-            self.proposed.clear();
-            (self.committed, self.growth, self.bytes) = (0, 0, 0);
+            self.forget_proposed();
         }
         if self.leader != leader {
             self.leader = leader;
@@ -307,9 +311,15 @@ impl<E: ProtocolExt> GroupReplica<E> {
         }
         self.trips.clear();
         if !self.proposed.is_empty() {
-            self.proposed.clear();
-            (self.committed, self.growth, self.bytes) = (0, 0, 0);
+            self.forget_proposed();
         }
+    }
+
+    fn forget_proposed(&mut self) {
+        self.proposed.clear();
+        self.committed = 0;
+        self.growth = 0;
+        self.bytes = 0;
     }
 
     /// Whether this replica may propose the batch, to a log that has `log_space` for so many bytes.
@@ -323,9 +333,10 @@ impl<E: ProtocolExt> GroupReplica<E> {
         if is_guarded && 0 < batch.growth && self.guards.memory_max < memory {
             return Err(Refusal::OutOfMemory);
         }
-        let (bytes, batches) = match self.submits_locally() {
-            true => (self.route.bytes(), self.route.len()),
-            false => (self.bytes, self.proposed.len()),
+        let (bytes, batches) = if self.submits_locally() {
+            (self.route.bytes(), self.route.len())
+        } else {
+            (self.bytes, self.proposed.len())
         };
         let on_its_way = bytes as u64 + batches as u64 * ENTRY_COST;
         if log_space < LOG_RESERVE + on_its_way + batch.body.len() as u64 + ENTRY_COST
@@ -397,12 +408,10 @@ impl<E: ProtocolExt> GroupReplica<E> {
     /// The store has come to `slot`.
     pub(super) fn applied(&mut self, slot: Slot) {
         self.applied = slot;
-        while self.proposed.front().is_some_and(|p| p.slot <= slot) {
-            if let Some(p) = self.proposed.pop_front() {
-                self.growth = self.growth.saturating_sub(p.growth);
-                self.bytes -= p.bytes;
-                self.committed = self.committed.saturating_sub(1);
-            }
+        while let Some(proposed) = self.proposed.pop_front_if(|proposed| proposed.slot <= slot) {
+            self.growth = self.growth.saturating_sub(proposed.growth);
+            self.bytes -= proposed.bytes;
+            self.committed = self.committed.saturating_sub(1);
         }
     }
 
@@ -428,7 +437,10 @@ impl<E: ProtocolExt> GroupReplica<E> {
 
     /// When `wants_timestamp` may become true.
     fn timestamp_deadline(&self, now: Instant, clock: Stamp) -> Option<Instant> {
-        let due = self.due.filter(|_| self.may_propose())?;
+        let due = self.due?;
+        if !self.may_propose() {
+            return None;
+        }
         let at = now.after(Duration::from_millis(due.0.saturating_sub(self.time.timestamp(now, clock).0)));
         Some(at.max(self.last_append.after(self.guards.expiry_pause)))
     }
@@ -479,9 +491,10 @@ pub(super) fn route(
     // also shares the batch again.
     let omits_retries = may_omit_retries && protocol.is_leaderless() && !protocol.is_byzantine();
     let retry_after = if omits_retries { options.answer_within } else { options.retry_after };
-    let window = match is_monitored(protocol) {
-        true => Window::new(MONITORED_DELAY, MONITORED_BATCHES_MAX),
-        false => Window::new(options.answer_within / 8, usize::MAX),
+    let window = if is_monitored(protocol) {
+        Window::new(MONITORED_DELAY, MONITORED_BATCHES_MAX)
+    } else {
+        Window::new(options.answer_within / 8, usize::MAX)
     };
     Route::new(origin, route::Options { retry_after, ..options })
         .with_window(window)

@@ -191,13 +191,12 @@ impl Route {
         assert!(self.outstanding.back().map_or(self.applied, |p| p.sequence) < sequence, "sequences rise");
         self.submitted = sequence;
         self.bytes += body.len();
-        let (submitted, sent) = (now, None);
         self.outstanding.push_back(Pending {
             sequence,
             body,
             growth,
-            submitted,
-            sent,
+            submitted: now,
+            sent: None,
             attempts: 0,
             loose: false,
             since: now,
@@ -209,12 +208,19 @@ impl Route {
 
     /// Who leads now. After a change everything outstanding goes to the new leader, in order.
     pub fn follow(&mut self, leader: Option<NodeId>) {
-        if self.leader != leader {
-            self.leader = leader;
-            (self.pause_until, self.busy_until, self.is_held) = (Instant::ZERO, Instant::ZERO, false);
-            self.window.iter_mut().for_each(Window::reset);
-            self.outstanding.iter_mut().for_each(|pending| pending.timed = None);
-            self.outstanding.iter_mut().for_each(Pending::let_go);
+        if self.leader == leader {
+            return;
+        }
+        self.leader = leader;
+        self.pause_until = Instant::ZERO;
+        self.busy_until = Instant::ZERO;
+        self.is_held = false;
+        if let Some(window) = &mut self.window {
+            window.reset();
+        }
+        for pending in &mut self.outstanding {
+            pending.timed = None;
+            pending.let_go();
         }
     }
 
@@ -252,8 +258,11 @@ impl Route {
             ahead += pending.body.len();
             pending.sent = Some((to, now));
             pending.attempts += 1;
-            (pending.min_pending, pending.skipped) = (min_pending, false);
-            let (sequence, growth, body) = (pending.number(), pending.growth, pending.body.clone());
+            pending.min_pending = min_pending;
+            pending.skipped = false;
+            let sequence = pending.number();
+            let growth = pending.growth;
+            let body = pending.body.clone();
             let min_pending = if canary::on(Canary::ForwardRenumbered) { sequence } else { min_pending };
             let batch = Batch { origin, sequence, min_pending, growth, body, ..Batch::default() };
             out.push(Dispatch { to, attempt: pending.attempts, batch });
@@ -296,10 +305,11 @@ impl Route {
 
     /// Whether this route can have made the batch `sequence`, with `body` if that is known.
     pub(super) fn may_have_made(&self, sequence: u64, body: Option<&Body>) -> bool {
-        let pending = self.outstanding.binary_search_by_key(&sequence, |p| p.sequence);
-        let differs = |(at, body): (usize, &Body)| self.outstanding[at].body.digest() != body.digest();
-        (sequence <= self.submitted && !pending.ok().zip(body).is_some_and(differs))
-            || canary::on(Canary::ForwardRenumbered)
+        let has_other_body = match (self.outstanding.binary_search_by_key(&sequence, |p| p.sequence), body) {
+            (Ok(at), Some(body)) => self.outstanding[at].body.digest() != body.digest(),
+            _ => false,
+        };
+        (sequence <= self.submitted && !has_other_body) || canary::on(Canary::ForwardRenumbered)
     }
 
     /// A batch of this origin stands in the decided log. Says whether it takes effect there.
@@ -325,14 +335,18 @@ impl Route {
         if is_late && self.trusts_leader {
             self.busy_until = now.after(self.options.answer_within);
         }
-        let is_applied = classify(self.applied, sequence, min_pending) == Verdict::Applied;
-        let Some(window) = self.window.as_mut().filter(|_| is_applied) else { return };
+        if classify(self.applied, sequence, min_pending) != Verdict::Applied {
+            return;
+        }
+        let Some(window) = &mut self.window else { return };
         if let Some(Pending { timed: Some((sent, ahead)), body, .. }) =
             self.outstanding.front().filter(|p| p.sequence == sequence)
         {
             window.sample(body.len(), *ahead, now.since(*sent));
         }
-        self.outstanding.iter_mut().rev().take_while(|p| p.sent.is_none()).for_each(|p| p.since = now);
+        for unsent in self.outstanding.iter_mut().rev().take_while(|p| p.sent.is_none()) {
+            unsent.since = now;
+        }
     }
 
     /// Sends all again if the oldest batch was skipped for one that is given up. Otherwise each new batch would wait for a skipped one.
@@ -347,9 +361,10 @@ impl Route {
     /// Everything up to `sequence` has taken effect or never will.
     pub fn settle(&mut self, sequence: u64) {
         let sequence = if canary::on(Canary::ForwardRenumbered) { sequence % RENUMBERED } else { sequence };
-        (self.applied, self.is_held) = (self.applied.max(sequence), false);
-        while self.outstanding.front().is_some_and(|p| p.sequence <= sequence) {
-            self.bytes -= self.outstanding.pop_front().map_or(0, |p| p.body.len());
+        self.applied = self.applied.max(sequence);
+        self.is_held = false;
+        while let Some(settled) = self.outstanding.pop_front_if(|p| p.sequence <= sequence) {
+            self.bytes -= settled.body.len();
         }
     }
 
@@ -357,22 +372,18 @@ impl Route {
     pub fn expire(&mut self, now: Instant, failed: &mut Vec<(u64, Failure)>) {
         let mut index = 0;
         while let Some(pending) = self.outstanding.get(index) {
-            let waited = now.since(pending.since);
-            let failure = if pending.certainly_not_appended() {
-                (self.unsent_wait() <= waited).then_some(if self.is_held {
-                    Failure::Overloaded
-                } else {
-                    Failure::NoLeader
-                })
+            let (limit, failure) = if !pending.certainly_not_appended() {
+                (self.options.answer_within, Failure::Indeterminate)
+            } else if self.is_held {
+                (self.unsent_wait(), Failure::Overloaded)
             } else {
-                (self.options.answer_within <= waited).then_some(Failure::Indeterminate)
+                (self.unsent_wait(), Failure::NoLeader)
             };
-            match failure {
-                Some(failure) => {
-                    failed.push((pending.sequence, failure));
-                    self.give_up(index);
-                }
-                None => index += 1,
+            if limit <= now.since(pending.since) {
+                failed.push((pending.sequence, failure));
+                self.give_up(index);
+            } else {
+                index += 1;
             }
         }
         if self.retry_at().is_some_and(|at| at <= now) {

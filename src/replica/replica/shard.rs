@@ -7,6 +7,7 @@
 //! One group's replica is a [`GroupReplica`]. It holds the consensus core, and the queues of this node's writes and reads for that group.
 
 pub(super) mod contention;
+mod delivery;
 mod eras;
 mod forwarded;
 mod leadership;
@@ -14,6 +15,7 @@ pub(super) mod markers;
 mod merging;
 mod outbox;
 mod pauses;
+mod proposals;
 mod quotas;
 mod space;
 
@@ -21,28 +23,23 @@ pub(super) use eras::ReplicaEra;
 
 use super::deadlines::Deadlines;
 use super::gate::Gate;
-use super::group::{self, GroupReplica, Guards, LOG_RESERVE, Output};
+use super::group::{self, GroupReplica, Guards, LOG_RESERVE};
 use super::offload::Offload;
 use super::read_modes::{FreshClock, REFRESH_AFTER, ReadPolicy, allows_stale};
 use super::reads;
 use super::route::{self, Dispatch};
 use super::timings::Timings;
-use crate::groups::disk::SHORT_DISK_LOG_SPACE;
-use quorate_consensus::outbox::Refused;
-use quorate_consensus::{Fault, Fetched, Input, LogSpace, Outbox, ProtocolExt, RefusalKind, Send};
-use quorate_core::base::canary::{self, Canary};
+use quorate_consensus::{Fault, Fetched, Input, LogSpace, Outbox, ProtocolExt, Send};
 use quorate_core::base::{
     Body, GROUP_ONE, GroupId, Instant, JobId, NodeId, NodeSet, Origin, Slot, SortedMap, SortedSet, Stamp,
     Ticket, place,
 };
 use quorate_core::crypto::SigningKey;
-use quorate_core::wire::forward::{self, Refusal};
 use quorate_core::wire::hop::{
     Answer, Decided, Demand, Digested, Failure, Keep, LogFetch, Opened, Outgoing, SnapshotId, SnapshotMeta,
 };
 use quorate_core::wire::level::Vote;
-use quorate_core::wire::sequence::Verdict;
-use quorate_core::wire::{Batch, EntryKind, Message, Record};
+use quorate_core::wire::{Batch, Message, Record};
 use quorate_runtime::config::Times;
 
 /// The most timeouts that one turn handles. It is well below the number of messages in a turn, so that an overloaded shard completes the
@@ -232,14 +229,17 @@ impl<E: ProtocolExt> Shard<E> {
         let route = group::route(self.origin(), route, engine.capabilities(), self.times.is_some());
         let mut replica =
             GroupReplica::new(engine, route, reads, Guards { memory_max, ..self.options.guards });
-        (replica.initial_members, replica.is_suspended) = (members, self.suspended.contains(&group));
+        replica.initial_members = members;
+        replica.is_suspended = self.suspended.contains(&group);
         replica.modes.has_leases =
             self.read_policy.promises_since.is_some_and(|at| replica.engine.allow_leases(at));
         if self.is_low_on_space() {
             replica.engine.set_log_space(LogSpace::None);
         }
         replica.engine.set_eligible(self.is_eligible);
-        if let Some(tasks) = replica.engine.tasks().filter(|_| self.offload.is_some()) {
+        if let Some(tasks) = replica.engine.tasks()
+            && self.offload.is_some()
+        {
             tasks.offload();
         }
         let replaced = self.replicas.insert(group, replica);
@@ -256,7 +256,9 @@ impl<E: ProtocolExt> Shard<E> {
             self.answers.extend(replica.reads.abandon().chain(replica.modes.abandon()).map(read));
             replica.fold_timings(&mut self.past_timings);
         }
-        self.offload.iter_mut().for_each(|offload| offload.forget(group));
+        if let Some(offload) = &mut self.offload {
+            offload.forget(group);
+        }
         self.awake.remove(&group);
         self.writing.remove(&group);
         self.deadlines.set(group, None);
@@ -278,16 +280,18 @@ impl<E: ProtocolExt> Shard<E> {
     /// drift. Call it before the first input, in every run of a node that has ever called it.
     pub fn allow_leases(&mut self, now: Instant, drift_percent: u8) {
         assert!(drift_percent < 100);
-        let policy = &mut self.read_policy;
-        (policy.promises_since, policy.may_lease, policy.drift_percent) = (Some(now), true, drift_percent);
-        self.replicas
-            .values_mut()
-            .for_each(|replica| replica.modes.has_leases = replica.engine.allow_leases(now));
+        self.read_policy.promises_since = Some(now);
+        self.read_policy.may_lease = true;
+        self.read_policy.drift_percent = drift_percent;
+        for replica in self.replicas.values_mut() {
+            replica.modes.has_leases = replica.engine.allow_leases(now);
+        }
     }
     /// Call it once a second. A group that never quiesces refreshes its read index now, and a few others do with their next write.
     pub(super) fn refresh_read_indexes(&mut self, now: Instant) {
         self.read_policy.refreshes = REFRESHES_MAX;
-        if let Some(replica) = self.replicas.get_mut(&GROUP_ONE).filter(|_| self.connected.is_none())
+        if self.connected.is_none()
+            && let Some(replica) = self.replicas.get_mut(&GROUP_ONE)
             && replica.refresh_read_index(now, REFRESH_AFTER / 2)
         {
             self.touched.push(GROUP_ONE);
@@ -422,7 +426,8 @@ impl<E: ProtocolExt> Shard<E> {
     pub(crate) fn set_log_space(&mut self, bytes: u64) {
         let was_low = self.is_low_on_space();
         self.log_space = bytes;
-        let (is_low, is_unlimited) = (self.is_low_on_space(), bytes == u64::MAX);
+        let is_low = self.is_low_on_space();
+        let is_unlimited = bytes == u64::MAX;
         if was_low != is_low || is_unlimited {
             for (&group, replica) in &mut self.replicas {
                 replica.engine.set_log_space(if is_low { LogSpace::None } else { LogSpace::Enough });
@@ -452,7 +457,9 @@ impl<E: ProtocolExt> Shard<E> {
             }
         }
         if !self.gate.is_full() {
-            std::mem::take(&mut self.resend_to).iter().for_each(|peer| self.resend(now, peer));
+            for peer in std::mem::take(&mut self.resend_to).iter() {
+                self.resend(now, peer);
+            }
         }
     }
 
@@ -469,7 +476,8 @@ impl<E: ProtocolExt> Shard<E> {
     }
 
     /// Passes a state digest to the core that requested it.
-    pub fn digested(&mut self, now: Instant, Digested { group, slot, digest }: Digested) {
+    pub fn digested(&mut self, now: Instant, digested: Digested) {
+        let Digested { group, slot, digest } = digested;
         self.step_at(now, group, slot, Input::Digested { slot, digest });
     }
 
@@ -513,7 +521,9 @@ impl<E: ProtocolExt> Shard<E> {
 
     /// Reports that messages to `peer` may have been lost.
     pub fn lost(&mut self, now: Instant, peer: NodeId) {
-        self.replicas.values_mut().for_each(|replica| replica.route.lost(peer));
+        for replica in self.replicas.values_mut() {
+            replica.route.lost(peer);
+        }
         self.touched.extend(self.replicas.keys());
         if self.gate.is_full() {
             // Resent messages would wait for the disk too, and a flapping connection would add more of them without limit.
@@ -634,150 +644,6 @@ impl<E: ProtocolExt> Shard<E> {
         }
     }
 
-    /// Handles a message of the forwarding protocol, by which other nodes and native clients submit requests and get their outcome.
-    fn on_forwarded(
-        &mut self,
-        now: Instant,
-        clock: Stamp,
-        from: NodeId,
-        group: GroupId,
-        message: forward::Message,
-    ) {
-        match message {
-            forward::Message::Batch { batch, attempt } => {
-                let is_client = !self.members(group).contains(from);
-                if is_client && batch.origin.node != from {
-                    return;
-                }
-                if is_client && 1 < attempt {
-                    self.native_requests.push(Decided::Again {
-                        group,
-                        origin: batch.origin,
-                        sequence: batch.sequence,
-                    });
-                }
-                if self.connected.is_some() && self.replicas.get(&group).is_some_and(GroupReplica::needs_wake)
-                {
-                    self.step(now, group, |_| Input::Wake);
-                }
-                let is_backup =
-                    |replica: &GroupReplica<E>| replica.rebroadcasts() && !replica.engine.is_leader();
-                if self.replicas.get(&group).is_some_and(is_backup) {
-                    return self.step(now, group, |_| Input::Request { from, batch });
-                }
-                if batch.origin.node == from {
-                    self.propose_forwarded(now, clock, group, batch, attempt);
-                }
-            }
-            forward::Message::Refused { boot, lane, sequence, attempt, why } => {
-                if (boot, lane) == (self.options.boot, self.options.lane) {
-                    self.on_refused(now, group, from, sequence, attempt, why);
-                }
-            }
-            forward::Message::Read { boot, lane, id, body } => {
-                if !self.members(group).contains(from) {
-                    let (origin, body) = (Origin { node: from, lane, boot }, body.bytes().clone());
-                    self.on_fast_read(now, group, Decided::Ask { group, origin, id, body });
-                }
-            }
-            forward::Message::StaleRead { boot, id, after, bound_ms, body } => {
-                if let Some(replica) = self.replicas.get_mut(&group).filter(|_| group != GROUP_ONE) {
-                    replica.take_routed_read(now, (from, boot), (id, after, bound_ms), body);
-                    self.touched.push(group);
-                }
-            }
-            forward::Message::Replied(reply) => {
-                let forward::Reply { boot, lane, sequence, epoch, digest, .. } = reply;
-                let is_own = (boot, lane) == (self.options.boot, self.options.lane);
-                if is_own && self.members(group).contains(from) {
-                    self.answers.push((group, Answer::Vouched { sequence, from, epoch, digest }));
-                    self.touched.push(group);
-                }
-            }
-            // These concern the whole node, so the replica agent handles them.
-            forward::Message::Report { .. }
-            | forward::Message::Compare { .. }
-            | forward::Message::Admin { .. }
-            | forward::Message::Catalog { .. }
-            | forward::Message::Members { .. } => (),
-        }
-    }
-
-    /// Handles a native client's unordered read of the local store. The client relies on a replica never showing an older state than it has
-    /// shown before. But an earlier run may have applied entries whose commit records are not on disk, because nothing waits for those. So
-    /// the store answers only once it has applied a slot that was ordered for this run. Until then, clients have their reads ordered.
-    fn on_fast_read(&mut self, now: Instant, group: GroupId, read: Decided) {
-        let Some(replica) = self.replicas.get_mut(&group) else { return };
-        if replica.reads.is_current(replica.applied) || canary::on(Canary::FastReadAfterAmnesia) {
-            self.native_requests.push(read);
-            self.touched.push(group);
-        } else if let Some(round) = replica.reads.begin(now) {
-            self.step(now, group, |_| Input::Read { id: round });
-        }
-    }
-
-    fn on_refused(
-        &mut self,
-        now: Instant,
-        group: GroupId,
-        from: NodeId,
-        sequence: u64,
-        attempt: u32,
-        why: Refusal,
-    ) {
-        let Some(replica) = self.replicas.get_mut(&group) else { return };
-        if replica.rebroadcasts() {
-            replica.route.loosen(sequence);
-        }
-        if let Some((sequence, why)) = replica.route.refused(now, from, sequence, attempt, why) {
-            self.answers.push((group, Answer::WriteFailed { sequence, why }));
-        }
-        self.touched.push(group);
-    }
-
-    /// Proposes a batch to the core, if this node may propose and its limits allow it.
-    fn propose(&mut self, now: Instant, clock: Stamp, group: GroupId, batch: Batch) -> Result<(), Refusal> {
-        let is_low = self.is_low_on_space();
-        let replica = self.replicas.get_mut(&group).ok_or(Refusal::NotLeader)?;
-        if let Err(why) = replica.admit(&batch, self.log_space) {
-            // `set_short_members` decides for a disk that is only short.
-            if matches!(why, Refusal::DiskFull)
-                && self.log_space != SHORT_DISK_LOG_SPACE
-                && !replica.is_quorum_short()
-            {
-                // This batch exceeds the remaining disk space, although smaller ones may still fit. Another replica may have space for it.
-                replica.engine.set_log_space(if is_low { LogSpace::None } else { LogSpace::Little });
-                self.touched.push(group);
-            }
-            return Err(why);
-        }
-        self.outbox.enter(group);
-        if replica.capabilities.is_eventual() {
-            replica.tell_time(now, self.majority_time.unwrap_or(clock), self.clock_ceiling, &mut self.outbox);
-        }
-        let (growth, bytes, clock) = (
-            batch.growth,
-            batch.body.len(),
-            replica.time.timestamp(now, replica.clock(clock, self.majority_time)),
-        );
-        self.touched.push(group);
-        replica.step(now, Input::Propose { batch, clock }, &mut self.outbox);
-        let refusals = &mut replica.output.refusals;
-        let refusal = refusals.iter().position(|r| matches!(r.what, Refused::Batch(_)));
-        match refusal.map(|index| refusals.remove(index).why) {
-            None => {
-                replica.appended(now, growth, bytes);
-                Ok(())
-            }
-            Some(RefusalKind::NotLeader { .. }) => Err(Refusal::NotLeader),
-            Some(RefusalKind::Draining) => Err(Refusal::Draining),
-            Some(RefusalKind::Overloaded) => Err(Refusal::Overloaded),
-            Some(RefusalKind::Unsigned) => Err(Refusal::Unsigned),
-            // The batch is already being ordered.
-            Some(RefusalKind::Void) => Ok(()),
-        }
-    }
-
     fn time_out(&mut self, now: Instant, clock: Stamp, group: GroupId) {
         self.touched.push(group);
         let Some(replica) = self.replicas.get_mut(&group) else { return };
@@ -814,7 +680,10 @@ impl<E: ProtocolExt> Shard<E> {
         self.dispatch(now, clock, group, effects);
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         self.outbox.enter(group);
-        if let Some(linked) = self.connected.filter(|_| !std::mem::replace(&mut replica.knows_links, true)) {
+        if let Some(linked) = self.connected
+            && !replica.knows_links
+        {
+            replica.knows_links = true;
             replica.step(now, Input::Links { linked }, &mut self.outbox);
         }
         if replica.capabilities.is_eventual() {
@@ -826,9 +695,10 @@ impl<E: ProtocolExt> Shard<E> {
         self.read_policy.may_lease = may_lease;
         replica.settle(now, &mut self.outbox);
         replica.announce_to_coordinators(now, &mut self.outbox);
-        match self.pauses.is_store_apart {
-            true => replica.follow_store_pause(now),
-            false => self.pauses.is_imminent |= replica.announce_long_entries(now, &mut self.outbox),
+        if self.pauses.is_store_apart {
+            replica.follow_store_pause(now);
+        } else {
+            self.pauses.is_imminent |= replica.announce_long_entries(now, &mut self.outbox);
         }
         if let Some(offload) = &mut self.offload
             && let Some(tasks) = replica.engine.tasks()
@@ -837,7 +707,7 @@ impl<E: ProtocolExt> Shard<E> {
         }
         replica.time_trips(now);
         let mut output = std::mem::take(&mut replica.output);
-        Self::deliver(now, clock, (group, replica), &mut output, effects);
+        replica.deliver(now, clock, group, &mut output, effects);
         replica.output = output;
         if group != GROUP_ONE {
             replica.note_backlog();
@@ -850,134 +720,15 @@ impl<E: ProtocolExt> Shard<E> {
         // A Byzantine-tolerant core holds back its own votes until all earlier records are durable, whichever group wrote them.
         let may_wait =
             group == GROUP_ONE || replica.capabilities.is_byzantine() || self.durable < replica.last_ticket;
-        match may_wait && !replica.engine.is_quiescent() {
-            true => self.writing.insert(group),
-            false => self.writing.remove(&group),
-        };
+        if may_wait && !replica.engine.is_quiescent() {
+            self.writing.insert(group);
+        } else {
+            self.writing.remove(&group);
+        }
         if !replica.engine.is_quiescent() {
             self.awake.insert(group);
         } else if self.awake.remove(&group) && group != GROUP_ONE {
             replica.fold_timings(&mut self.past_timings);
-        }
-    }
-
-    /// Passes a core's commits and digest requests on to the store, and its read indexes to the waiting reads.
-    fn deliver(
-        now: Instant,
-        clock: Stamp,
-        (group, replica): (GroupId, &mut GroupReplica<E>),
-        output: &mut Output,
-        effects: &mut Effects,
-    ) {
-        let own = replica.route.origin();
-        let mut digests = output.digests.drain(..).peekable();
-        // Entries that do not follow the start of the era belong to no state.
-        let has_state = !replica.era.is_empty;
-        for commit in output.commits.drain(..).filter(|_| has_state) {
-            let mut entry = commit.entry;
-            // A request for the digest after a slot must follow that slot's entry and precede the next one.
-            while let Some(d) = digests.next_if(|d| d.slot < entry.slot) {
-                effects.decided.push(Decided::Digest { group, slot: d.slot, keep: d.keep });
-            }
-            if canary::on(Canary::ExpiryByLocalClock) {
-                entry.stamp = clock;
-            }
-            replica.committed(now, entry.slot);
-            if group != GROUP_ONE {
-                replica.era.note_delivered(&entry, own.node);
-                replica.note_client_entry(&entry);
-            }
-            replica.modes.has_written |= entry.kind == EntryKind::Batch;
-            if replica.timed_from <= entry.slot {
-                replica.time.committed(now, entry.stamp);
-            }
-            if entry.origin.node == own.node {
-                replica.voted = Vote::of(entry.origin, entry.sequence).or(replica.voted);
-                replica.markers.decided(&entry);
-            }
-            if entry.origin == own {
-                replica.is_forked |= !replica.route.may_have_made(entry.sequence, Some(&entry.body));
-                replica.time_own_batch(now, entry.sequence);
-                if replica.era.is_open() {
-                    replica.route.time(now, entry.sequence, entry.min_pending);
-                    let _: Verdict = replica.route.committed(entry.sequence, entry.min_pending);
-                }
-            }
-            let is_answered = replica.engine.is_answered(&entry);
-            effects.decided.push(Decided::Commit { group, entry, at: now, is_answered });
-        }
-        effects.decided.extend(digests.map(|d| Decided::Digest { group, slot: d.slot, keep: d.keep }));
-        replica.hold_reads_at_stop(&mut output.reads);
-        for read in output.reads.drain(..) {
-            replica.read_granted(now, read.id, read.slot);
-        }
-        for refusal in output.refusals.drain(..) {
-            if let Refused::Reads { id } = refusal.what {
-                replica.read_refused(now, id);
-            }
-        }
-    }
-
-    /// Sends the waiting batches and votes to the leader, which is the local core or a peer.
-    fn dispatch(&mut self, now: Instant, clock: Stamp, group: GroupId, effects: &mut Effects) {
-        let Some(replica) = self.replicas.get_mut(&group) else { return };
-        replica.follow();
-        replica.route.dispatch(now, &mut self.dispatches);
-        let mut dispatches = std::mem::take(&mut self.dispatches);
-        let is_signed = replica.capabilities.is_byzantine() || replica.rebroadcasts();
-        let vote = replica.vote.take().zip(replica.proposer());
-        // In an idle group, all replicas must see the vote as a retry, or only this one would suspect a dead primary.
-        let attempt = 1 + u32::from(group != GROUP_ONE);
-        dispatches.extend(vote.map(|(vote, to)| Dispatch { to, attempt, batch: vote.batch() }));
-        dispatches.extend(replica.take_era_vote());
-        dispatches.extend(replica.take_quota_vote());
-        dispatches.extend(replica.take_alarm_vote());
-        if replica.markers.is_due() {
-            replica.take_markers(&mut dispatches);
-        }
-        for Dispatch { to, attempt, mut batch } in dispatches.drain(..) {
-            if is_signed {
-                self.sign_and_share(now, group, (to, attempt), &mut batch, effects);
-            }
-            if to == self.options.me {
-                let (sequence, is_routed) = (batch.sequence, batch.origin.lane == self.options.lane);
-                if let Err(why) = self.propose(now, clock, group, batch)
-                    && is_routed
-                {
-                    self.on_refused(now, group, to, sequence, attempt, why);
-                }
-            } else {
-                let message = forward::Message::Batch { batch, attempt }.into();
-                effects.outgoing.push(Outgoing { to, group, message });
-            }
-        }
-        self.dispatches = dispatches;
-    }
-
-    /// Signs a batch. Under `Submission::LeaderThenAll`, also passes it to the local core, and on a retry to all replicas.
-    fn sign_and_share(
-        &mut self,
-        now: Instant,
-        group: GroupId,
-        (to, attempt): (NodeId, u32),
-        batch: &mut Batch,
-        effects: &mut Effects,
-    ) {
-        let (me, members) = (self.options.me, self.members(group));
-        let Some(replica) = self.replicas.get_mut(&group) else { return };
-        replica.engine.sign_batch(batch);
-        if !replica.rebroadcasts() {
-            return;
-        }
-        if to != me {
-            self.outbox.enter(group);
-            replica.step(now, Input::Request { from: me, batch: batch.clone() }, &mut self.outbox);
-        }
-        if 1 < attempt {
-            for other in members.iter().filter(|other| ![me, to].contains(other)) {
-                let message = forward::Message::Batch { batch: batch.clone(), attempt }.into();
-                effects.outgoing.push(Outgoing { to: other, group, message });
-            }
         }
     }
 }

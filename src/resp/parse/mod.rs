@@ -329,9 +329,9 @@ fn odd_number(bytes: &[u8], start: usize) -> Line {
         && digits.iter().all(u8::is_ascii_digit)
         && (digits[0] != b'0' || (digits.len() == 1 && digits.len() == text.len()));
     let value = std::str::from_utf8(text).ok().and_then(|t| t.parse().ok());
-    match (canonical, value, rest.get(end + 1)) {
-        (true, Some(value), Some(b'\n')) => Line::Number { value, next: start + end + 2 },
-        (true, Some(_), None) => Line::Cut,
+    match (value, rest.get(end + 1)) {
+        (Some(value), Some(b'\n')) if canonical => Line::Number { value, next: start + end + 2 },
+        (Some(_), None) if canonical => Line::Cut,
         _ => Line::Bad,
     }
 }

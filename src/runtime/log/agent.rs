@@ -69,14 +69,13 @@ impl LogAgent {
         rings.durable.set(0);
         rings.status.space.set(log.known_space());
         rings.status.position.set(log.durable_through);
-        let (last_with_metrics, flush_delay) = (Box::new(|| GROUP_ONE), FlushDelay::default());
         LogAgent {
             log,
             rings,
             write_at: None,
             is_behind: false,
-            last_with_metrics,
-            flush_delay,
+            last_with_metrics: Box::new(|| GROUP_ONE),
+            flush_delay: FlushDelay::default(),
             erasure: Arc::default(),
         }
     }
@@ -92,7 +91,8 @@ impl LogAgent {
     /// While `bytes` is below `u64::MAX`, the log creates only one more file, and reports at most that much room. It creates
     /// further ones while `may_grow` is 1.
     pub fn with_space_max(mut self, bytes: SharedCounter, may_grow: SharedCounter) -> LogAgent {
-        (self.log.space_max, self.log.may_grow) = (bytes, may_grow);
+        self.log.space_max = bytes;
+        self.log.may_grow = may_grow;
         self
     }
     /// Makes every durable write take `nanos` longer. The number may change while the agent runs.
@@ -125,6 +125,19 @@ impl LogAgent {
         let at = *self.write_at.get_or_insert(now.after(LINGER));
         now < at && waiting < self.rings.records.capacity() / 2
     }
+    /// Submits the waiting records, unless they should wait for the write in flight. Returns how many it took.
+    #[inline]
+    fn append_waiting(&mut self, driver: &mut dyn Driver) -> usize {
+        let records = &mut self.rings.records;
+        let bytes = records.waiting().take(LOOKAHEAD_RECORDS_MAX).map(super::record::record_bytes).sum();
+        let is_whole = (1..=LOOKAHEAD_RECORDS_MAX).contains(&records.len());
+        let is_held_back = is_whole && self.log.holds_back(driver.now(), bytes);
+        let taken =
+            if is_held_back { 0 } else { self.log.append_with_hint(driver, &mut || records.pop(), bytes) };
+        self.write_at = None;
+        self.is_behind = !records.is_empty();
+        taken
+    }
     fn fetch(&mut self, driver: &mut dyn Driver) -> usize {
         while self.log.can_fetch()
             && let Some(fetch) = self.rings.fetches.pop()
@@ -155,7 +168,9 @@ impl LogAgent {
                 changes += 1;
             }
         }
-        if let Some(doorbell) = self.rings.doorbell.as_ref().filter(|_| 0 < changes) {
+        if 0 < changes
+            && let Some(doorbell) = &self.rings.doorbell
+        {
             doorbell.ring();
         }
         changes
@@ -168,7 +183,8 @@ impl LogAgent {
         first.set(self.log.first(GROUP_ONE).0);
     }
     fn report_rewriting(&self, labels: &[(&'static str, &str)], to: &mut dyn Report) {
-        let (log, f) = (&self.log, &self.log.figures);
+        let log = &self.log;
+        let f = &log.figures;
         let counters = [
             ("quorate_log_rewritten_segments_total", "Segments retired by rewriting.", f.rewritten),
             ("quorate_log_archive_written_bytes_total", "Bytes written to the archive.", f.archived_bytes),
@@ -220,20 +236,16 @@ impl Agent for LogAgent {
         if self.log.health.is_closing.get() != 0 {
             done += usize::from(self.log.close(driver));
         } else if !self.lingers(driver.now()) {
-            let records = &mut self.rings.records;
-            let bytes = records.waiting().take(LOOKAHEAD_RECORDS_MAX).map(super::record::record_bytes).sum();
-            let is_whole = (1..=LOOKAHEAD_RECORDS_MAX).contains(&records.len());
-            if !(is_whole && self.log.holds_back(driver.now(), bytes)) {
-                done += self.log.append_with_hint(driver, &mut || records.pop(), bytes);
-            }
-            (self.write_at, self.is_behind) = (None, !records.is_empty());
+            done += self.append_waiting(driver);
         }
-        done += self.fetch(driver) + usize::from(self.log.erase(&self.erasure, driver));
+        done += self.fetch(driver);
+        done += usize::from(self.log.erase(&self.erasure, driver));
         if self.log.marker_at().is_some_and(|at| at <= driver.now()) {
             done += usize::from(self.log.write_marker(driver));
         }
         done += usize::from(self.log.prepare(driver));
-        done += usize::from(self.log.write_mirror(driver)) + usize::from(self.log.scrub(driver));
+        done += usize::from(self.log.write_mirror(driver));
+        done += usize::from(self.log.scrub(driver));
         done += self.tell();
         if 0 < done {
             self.show();

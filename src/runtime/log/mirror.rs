@@ -202,7 +202,7 @@ impl Mirror {
     }
 
     /// Takes a batch of `file` that is durable together with the log's batch `through`.
-    pub fn add(&mut self, now: Instant, (file, is_first): (u16, bool), through: u64, batch: &[u8]) {
+    pub fn add(&mut self, now: Instant, file: u16, is_first: bool, through: u64, batch: &[u8]) {
         let is_open = |chunk: &Chunk| chunk.file == file && !is_first && now < chunk.due;
         if !self.chunks.back().is_some_and(is_open) {
             if self.chunks.len() == CHUNKS_MAX {

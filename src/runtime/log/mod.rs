@@ -163,8 +163,3 @@ impl Options {
         assert!(0 < self.window && 0 < self.spares && 0 < self.generation);
     }
 }
-
-/// Removes and returns the first item of `queue` if it satisfies `predicate`.
-fn pop_if<T>(queue: &mut std::collections::VecDeque<T>, predicate: impl FnOnce(&T) -> bool) -> Option<T> {
-    if queue.front().is_some_and(predicate) { queue.pop_front() } else { None }
-}

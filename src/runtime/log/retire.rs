@@ -8,7 +8,6 @@
 //! A retired segment is overwritten only after a durable batch has recorded this, because recovery trusts the
 //! newest `oldest` that it finds and requires every segment from there on.
 
-use super::pop_if;
 use super::record::{self, BATCH_HEADER};
 use super::segment::Segment;
 use super::writer::{Free, Log};
@@ -61,7 +60,7 @@ impl Log {
             self.is_marked = false;
         }
         let stated = self.oldest_stated;
-        while let Some(segment) = pop_if(&mut self.retired, |s| s.sequence < stated) {
+        while let Some(segment) = self.retired.pop_front_if(|s| s.sequence < stated) {
             self.free.push(Free { file: segment.file, filled: segment.bytes == self.options.segment_bytes });
         }
         if self.index.is_shared() || self.archive_bytes() != 0 || self.erasing.is_some() {

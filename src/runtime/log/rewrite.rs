@@ -307,9 +307,11 @@ impl Log {
             }
             Outcome::Written(buffer) => {
                 self.figures.archived_bytes += buffer.len as u64;
-                if let Some(mirror) = self.mirror.as_mut().filter(|_| job.stage == Stage::Copy) {
-                    let place = (FILES[side(job.epoch)], job.written.bytes == u64::from(FIRST_BATCH));
-                    mirror.add(driver.now(), place, 0, buffer.bytes());
+                if job.stage == Stage::Copy
+                    && let Some(mirror) = &mut self.mirror
+                {
+                    let is_first = job.written.bytes == u64::from(FIRST_BATCH);
+                    mirror.add(driver.now(), FILES[side(job.epoch)], is_first, 0, buffer.bytes());
                 }
                 driver.release(buffer);
                 self.relocate(&mut job);

@@ -15,7 +15,7 @@ use super::compact::{FULL_PAUSE, lacking};
 use super::index::{Index, Location};
 use super::record::{self, At, BATCH_HEADER, BatchHeader, Checksum, Keys};
 use super::segment::{self, Segment};
-use super::{Fatal, Options, pop_if};
+use super::{Fatal, Options};
 use crate::io::driver::{ALIGN, OpenOptions};
 use crate::io::{Buffer, Completion, Driver, FileId, Op, Outcome, Token};
 use hdrhistogram::Histogram;
@@ -318,10 +318,12 @@ impl Log {
     }
     /// The same while it can only fall; there is always more while segments can be made.
     pub(crate) fn known_space(&self) -> u64 {
-        match (self.is_blocked(), self.disk_full) {
-            (true, _) => 0,
-            (false, true) => self.space().min(self.space_max.get()),
-            (false, false) => self.space_max.get(),
+        if self.is_blocked() {
+            0
+        } else if self.disk_full {
+            self.space().min(self.space_max.get())
+        } else {
+            self.space_max.get()
         }
     }
     /// Whether making a segment or writing a batch failed for lack of space; tried again every second.
@@ -404,7 +406,8 @@ impl Log {
     }
     /// Makes a batch due, with or without records.
     pub(super) fn request_marker(&mut self, now: Instant) {
-        (self.is_marked, self.marker_at) = (false, Some(now));
+        self.is_marked = false;
+        self.marker_at = Some(now);
     }
     /// When `write_marker` is due. Not while it could do nothing: whoever waits for it would not sleep.
     pub(crate) fn marker_at(&self) -> Option<Instant> {
@@ -452,7 +455,7 @@ impl Log {
         mut building: Building,
         source: &mut dyn FnMut() -> Option<Stored>,
     ) -> usize {
-        while let Some(stored) = pop_if(&mut self.carry, |s| building.fits(s)) {
+        while let Some(stored) = self.carry.pop_front_if(|s| building.fits(s)) {
             self.encode(driver, &mut building, stored);
         }
         let mut taken = 0;
@@ -485,14 +488,15 @@ impl Log {
         let position = segment.end + building.used as u32;
         let at = At { segment: segment.sequence, position, batch: self.number + 1 };
         let bytes = record::record_bytes(&stored);
-        let (last, out) = (building.last, building.space_for(bytes, driver));
+        let last = building.last;
+        let out = building.space_for(bytes, driver);
         building.last = record::write_record(&self.keys, &stored, at, last, out);
         building.used += bytes;
         building.records += 1;
         if building.first_ticket == Ticket::ZERO {
             building.first_ticket = stored.ticket;
         }
-        let (group, kind, place) = (stored.group, stored.kind, stored.place);
+        let Stored { group, kind, place, .. } = stored;
         match kind {
             RecordKind::Entry | RecordKind::Note | RecordKind::Value => segment.holds(group, place),
             RecordKind::Floor | RecordKind::Reset => {
@@ -511,7 +515,8 @@ impl Log {
         let length = building.used.next_multiple_of(ALIGN);
         building.buffer.len = length;
         building.buffer.space()[building.used..length].fill(0);
-        let (oldest, segment) = (self.segments[0].sequence, self.segments.back_mut().expect("a segment"));
+        let oldest = self.segments[0].sequence;
+        let segment = self.segments.back_mut().expect("a segment");
         self.number += 1;
         let header = BatchHeader {
             previous: self.chain,
@@ -529,14 +534,11 @@ impl Log {
             files: self.named_count,
         };
         self.chain = header.write_with(&self.keys, self.archive.committed.mark(), building.buffer.space());
-        let (file, offset) = (segment.file, u64::from(segment.end));
+        let file = segment.file;
+        let offset = u64::from(segment.end);
         if let Some(mirror) = &mut self.mirror {
-            mirror.add(
-                now,
-                (file, segment.end == segment::FIRST_BATCH),
-                self.number,
-                building.buffer.bytes(),
-            );
+            let is_first = segment.end == segment::FIRST_BATCH;
+            mirror.add(now, file, is_first, self.number, building.buffer.bytes());
         }
         segment.end += length as u32;
         if segment.opened_by == 0 && self.carry.is_empty() {
@@ -559,9 +561,9 @@ impl Log {
         self.figures.bytes += length as u64;
         let waited = now.since(self.waiting_since.take().unwrap_or(now));
         self.figures.append.saturating_record(waited.as_nanos() as u64);
-        self.write(driver, self.number, (file, offset), building.buffer);
+        self.write(driver, self.number, file, offset, building.buffer);
     }
-    fn write(&self, driver: &mut dyn Driver, number: u64, (file, offset): (u16, u64), buffer: Buffer) {
+    fn write(&self, driver: &mut dyn Driver, number: u64, file: u16, offset: u64, buffer: Buffer) {
         let durable = self.is_durable() && !canary::on(Canary::SyncSkipped);
         driver.submit(Op::Write { file: self.file(file), offset, buffer, durable }, self.token(number));
     }
@@ -571,14 +573,16 @@ impl Log {
     /// A copy-on-write file system (ZFS, or btrfs after a snapshot) needs new space even to overwrite a preallocated segment. Repeating only
     /// a sync would be unsafe, because the kernel may have dropped the pages; this writes the whole batch again from our own buffer.
     pub(super) fn retry(&mut self, driver: &mut dyn Driver) -> usize {
-        let (now, mut count) = (driver.now(), 0);
+        let now = driver.now();
+        let mut count = 0;
         for index in 0..self.flights.len() {
             let flight = &mut self.flights[index];
             let Some((buffer, _)) = flight.retry.take_if(|(_, at)| *at <= now) else { continue };
             flight.submitted = now;
-            let (number, end) = (flight.number, flight.end);
+            let PendingWrite { number, end, .. } = *flight;
             let file = self.file_of(end.segment).expect("a segment in flight is needed");
-            self.write(driver, number, (file, u64::from(end.position) - buffer.len as u64), buffer);
+            let offset = u64::from(end.position) - buffer.len as u64;
+            self.write(driver, number, file, offset, buffer);
             count += 1;
         }
         count
@@ -611,7 +615,8 @@ impl Log {
         let flight = &mut self.flights[index];
         match completion.outcome {
             Outcome::Written(buffer) => {
-                (flight.done, flight.is_blocked) = (true, false);
+                flight.done = true;
+                flight.is_blocked = false;
                 let took = driver.now().since(flight.submitted);
                 self.figures.sync.saturating_record(took.as_nanos() as u64);
                 self.lately = (7 * self.lately + took) / 8;
@@ -624,7 +629,8 @@ impl Log {
                 self.advance(driver.now());
             }
             Outcome::Failed { error, buffer: Some(buffer) } if lacking(&error).is_some() => {
-                (flight.is_blocked, flight.retry) = (true, Some((buffer, driver.now().after(FULL_PAUSE))));
+                flight.is_blocked = true;
+                flight.retry = Some((buffer, driver.now().after(FULL_PAUSE)));
                 self.lacking = lacking(&error).unwrap_or_default();
             }
             Outcome::Failed { error, .. } => {
@@ -653,9 +659,12 @@ impl Log {
     }
     /// The live records whose bodies [`Log::recover_damaged`] has found damaged.
     pub fn missing_bodies(&self) -> Vec<super::MissingBody> {
-        let file = |at: Location| match at.is_archived() {
-            true => self.archive.committed.mark().file(),
-            false => self.file_of(at.segment).expect("a live record lies in a needed segment"),
+        let file = |at: Location| {
+            if at.is_archived() {
+                self.archive.committed.mark().file()
+            } else {
+                self.file_of(at.segment).expect("a live record lies in a needed segment")
+            }
         };
         let live = self.missing.iter().filter(|(_, header)| self.index.is_live(header));
         live.map(|(at, header)| super::MissingBody::of(header, self.path(file(*at)))).collect()
@@ -675,7 +684,9 @@ impl Log {
             Fatal::Read { file, offset, error } => Some((file, offset, error.to_string())),
             _ => None,
         };
-        if let Some((file, offset, why)) = damage.filter(|_| self.failed.is_none()) {
+        if self.failed.is_none()
+            && let Some((file, offset, why)) = damage
+        {
             *lock(&self.health.damage) =
                 Some(format!("{} is damaged at offset {offset}: {why}", file.display()));
         }
@@ -686,7 +697,7 @@ impl Log {
         if self.failed.is_some() {
             return;
         }
-        while let Some(flight) = pop_if(&mut self.flights, |f| f.done) {
+        while let Some(flight) = self.flights.pop_front_if(|f| f.done) {
             self.durable_through = flight.number;
             self.durable_ticket = flight.last_ticket;
             self.durable_end = flight.end;
@@ -695,7 +706,7 @@ impl Log {
         }
         let through = self.durable_through;
         while let Some((_, group, place)) =
-            pop_if(&mut self.pending_compactions, |(batch, ..)| *batch <= through)
+            self.pending_compactions.pop_front_if(|(batch, ..)| *batch <= through)
         {
             self.index.mark_compacted(group, place);
         }

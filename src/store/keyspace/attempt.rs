@@ -117,8 +117,10 @@ impl Keyspace {
     }
 
     fn begin_undoable(&mut self) -> Before {
-        let (table, local) = (&mut self.state.table, &mut self.state.local);
-        (table.storage.may_unwind, local.original_scripts) = (true, Some(Default::default()));
+        let table = &mut self.state.table;
+        let local = &mut self.state.local;
+        table.storage.may_unwind = true;
+        local.original_scripts = Some(Default::default());
         Before {
             table: table.savepoint(),
             now: self.state.now,
@@ -137,7 +139,8 @@ impl Keyspace {
         self.abandon_commands();
         self.state.table.undo_entry(before.table);
         scripts.restore(&mut self.state.table);
-        (self.state.now, self.log_time) = (before.now, before.log_time);
+        self.state.now = before.now;
+        self.log_time = before.log_time;
         self.state.local.events.truncate(before.events.0, before.events.1);
         target::reload(&mut self.state);
         if self.has_indexes() || self.state.local.search.generation != before.index_generation {
@@ -154,7 +157,8 @@ impl Keyspace {
         self.state.table.drop_loaded();
         let old = std::mem::take(&mut self.state.entry);
         let entry = &mut self.state.entry;
-        (entry.origin, entry.access.listener, entry.eviction.policy) =
-            (old.origin, old.access.listener, old.eviction.policy);
+        entry.origin = old.origin;
+        entry.access.listener = old.access.listener;
+        entry.eviction.policy = old.eviction.policy;
     }
 }

@@ -79,12 +79,14 @@ impl Buckets {
         Buckets { directory, shift, segments }
     }
     pub fn get(&self, at: usize) -> Bucket<'_> {
-        let (segment, rank) = (self.segment(at as u32), |mark| rank(Place { bucket: at as u32, mark }));
+        let segment = self.segment(at as u32);
+        let rank = |mark| rank(Place { bucket: at as u32, mark });
         Bucket(&segment.slots[segment.position(rank(0))..segment.position(rank_end(rank(u32::MAX)))])
     }
     /// The records of a bucket. Their keys must stay.
     pub fn get_mut(&mut self, at: usize) -> impl Iterator<Item = &mut Record> {
-        let (index, rank) = (self.index(at as u32), |mark| rank(Place { bucket: at as u32, mark }));
+        let index = self.index(at as u32);
+        let rank = |mark| rank(Place { bucket: at as u32, mark });
         let segment = &mut self.segments[index];
         let range = segment.position(rank(0))..segment.position(rank_end(rank(u32::MAX)));
         segment.slots[range].iter_mut().filter(|slot| !slot.is_vacant())
@@ -102,7 +104,8 @@ impl Buckets {
     }
     #[inline(always)]
     fn handles_between(&self, bucket: u32, first: u64, last: u64) -> impl Iterator<Item = (Handle, &Record)> {
-        let (index, segment) = (self.index(bucket) as u32, self.segment(bucket));
+        let index = self.index(bucket) as u32;
+        let segment = self.segment(bucket);
         let slots = segment.position(first)..segment.position(rank_end(last));
         slots.map(move |at| (Handle(index, at as u32), &segment.slots[at])).filter(|(_, it)| !it.is_vacant())
     }
@@ -135,7 +138,8 @@ impl Buckets {
     /// The records at this place. Finding them reads no key.
     #[inline(always)]
     pub fn at(&self, place: Place) -> impl Iterator<Item = &Record> + Clone {
-        let (segment, rank) = (self.segment(place.bucket), rank(place));
+        let segment = self.segment(place.bucket);
+        let rank = rank(place);
         segment.slots[segment.position(rank)..].iter().take_while(move |slot| slot.is_before(rank_end(rank)))
     }
     #[inline(always)]

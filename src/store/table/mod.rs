@@ -414,12 +414,12 @@ impl Table {
         is_noted: bool,
         change: impl FnOnce(&mut Record) -> R,
     ) -> Option<R> {
-        self.change(place, which, (Access::Edit, is_noted), change)
+        self.change(place, which, Access::Edit, is_noted, change)
     }
     /// Makes `key` a string if it has a record. It does not read the old value.
     pub fn replace(&mut self, place: Place, key: &[u8], value: &[u8], deadline: Stamp) -> bool {
         let set = |record: &mut Record| record.set_string(key, value, deadline);
-        let Some(old) = self.change(place, |it| it.key() == key, (Access::Replace, false), set) else {
+        let Some(old) = self.change(place, |it| it.key() == key, Access::Replace, false, set) else {
             return false;
         };
         if let Some(old) = old {
@@ -434,7 +434,8 @@ impl Table {
         &mut self,
         place: Place,
         which: impl Fn(&Record) -> bool,
-        (access, is_noted): (Access, bool),
+        access: Access,
+        is_noted: bool,
         change: impl FnOnce(&mut Record) -> R,
     ) -> Option<R> {
         self.touch(place);
@@ -443,8 +444,11 @@ impl Table {
             self.undo.copy(place, record, &mut self.storage);
         }
         let flags = cache::before_change(record, access, &mut self.storage, &self.hasher);
-        let (before, weight, deadline) = (record.lengths(), record.weight(), record.deadline());
-        let (was_plain, mut references) = (record.is_plain(), Before::default());
+        let before = record.lengths();
+        let weight = record.weight();
+        let deadline = record.deadline();
+        let was_plain = record.is_plain();
+        let mut references = Before::default();
         let mut field_deadline = Stamp::ZERO;
         if !was_plain {
             field_deadline = record.first_field_deadline();
@@ -489,7 +493,7 @@ impl Table {
         change: impl FnOnce(&mut Record) -> R,
     ) -> Option<R> {
         self.changes.kind = Change::Deadline;
-        let result = self.change(place, |record| record.key() == key, (Access::Deadline, false), change);
+        let result = self.change(place, |record| record.key() == key, Access::Deadline, false, change);
         self.changes.kind = Change::Value;
         result
     }
@@ -652,7 +656,10 @@ impl Table {
         self.timers = Timers::default();
         self.pages = pages::Index::default();
         self.storage.clear();
-        (self.len, self.memory, self.journal, self.delta) = (0, 0, None, None);
+        self.len = 0;
+        self.memory = 0;
+        self.journal = None;
+        self.delta = None;
     }
     fn clear_each(&mut self) {
         while let Some(at) = self.used.first() {
@@ -806,7 +813,8 @@ impl Table {
         let mut timers = Timers::default();
         records().for_each(|(_, record)| timers.add(record));
         assert_eq!(self.timers, timers);
-        let (mut of_keys, mut of_fields) = (Deadlines::default(), Deadlines::default());
+        let mut of_keys = Deadlines::default();
+        let mut of_fields = Deadlines::default();
         for (at, record) in records() {
             let place = Place { bucket: at as u32, mark: record.mark() };
             of_keys.change(place, Stamp::ZERO, record.deadline());
@@ -847,7 +855,9 @@ impl Table {
         } else {
             Some(record)
         };
-        unneeded.into_iter().for_each(|record| self.drop_queue.bury_record(record));
+        if let Some(record) = unneeded {
+            self.drop_queue.bury_record(record);
+        }
     }
 
     fn take_where(&mut self, place: Place, which: impl FnMut(&Record) -> bool) -> Option<Record> {

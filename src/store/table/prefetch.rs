@@ -134,7 +134,8 @@ impl<'a> Commands<'a> {
     /// The next command. The table need not hash its key again.
     #[inline(always)]
     pub fn next(&mut self, table: &mut Table) -> Option<Frame<'a>> {
-        let (rest, frame) = (self.reader.rest(), self.reader.next()?);
+        let rest = self.reader.rest();
+        let frame = self.reader.next()?;
         let length = rest.len() - self.reader.rest().len();
         if let Some(ahead) = rest.get(self.group_bytes..self.group_bytes + length) {
             Lines::of(ahead).prefetch();
@@ -165,7 +166,8 @@ impl<'a> Commands<'a> {
 
     #[inline(never)]
     fn begin_group(&mut self, table: &mut Table, may_write: bool) -> &[&'a [u8]] {
-        let (mut ahead, mut count) = (self.reader.clone(), 0);
+        let mut ahead = self.reader.clone();
+        let mut count = 0;
         while count < GROUP_LEN
             && let Some(frame) = ahead.next()
         {
@@ -173,11 +175,13 @@ impl<'a> Commands<'a> {
             if (self.runs_reads || frame.command().is_some_and(|command| !command.op.is_read()))
                 && let Some(key) = key_of(&frame).filter(|key| key.len() <= KEY_BYTES_MAX)
             {
-                (self.keys[count], self.places[count]) = (key, table.hash(key));
+                self.places[count] = table.hash(key);
+                self.keys[count] = key;
                 count += 1;
             }
         }
-        (self.group_bytes, self.next_key) = (self.reader.rest().len() - ahead.rest().len(), 0);
+        self.group_bytes = self.reader.rest().len() - ahead.rest().len();
+        self.next_key = 0;
         if find(table, &self.places[..count], &mut self.found) {
             find_contents(table, &self.places[..count]);
         }
@@ -213,7 +217,8 @@ pub(crate) fn upcoming(table: &mut Table, places: &[Place]) -> (Upcoming, [usize
 /// Addresses are computed in loops of their own, because few loads overlap if much lies between them. Returns whether it has found
 /// anything but strings.
 fn find(table: &Table, places: &[Place], found: &mut [Found; GROUP_LEN]) -> bool {
-    let (buckets, mut homes) = (&table.buckets, [0; GROUP_LEN]);
+    let buckets = &table.buckets;
+    let mut homes = [0; GROUP_LEN];
     for (home, place) in homes.iter_mut().zip(places) {
         *home = buckets.home_address(*place);
         table.digesting.prefetch_mark(place.bucket as usize);
@@ -256,7 +261,8 @@ fn preserve(Table { digesting, saving, buckets, storage, .. }: &mut Table, place
 /// The places whose buckets are in a set. The loop has no branch to mispredict.
 #[inline(always)]
 fn marked(places: &[Place], contains: impl Fn(usize) -> bool) -> Group<Place> {
-    let (mut kept, mut len) = ([Place::default(); GROUP_LEN], 0);
+    let mut kept = [Place::default(); GROUP_LEN];
+    let mut len = 0;
     for place in places.iter().take(GROUP_LEN) {
         kept[len] = *place;
         len += usize::from(contains(place.bucket as usize));

@@ -237,8 +237,8 @@ impl Take {
             session.set_certificate_user(name.as_bytes());
         }
         session.follow_users(&mut self.context);
-        if let Some(identity) =
-            self.context.directory[place].as_ref().filter(|_| !session.login.is_authenticated)
+        if !session.login.is_authenticated
+            && let Some(identity) = &self.context.directory[place]
         {
             self.unauthenticated.insert(identity.id, &identity.peer, index);
             session.login.unauthenticated =
@@ -259,7 +259,8 @@ impl Take {
         let Some(conn) = self.connections[index as usize].as_mut() else { return };
         conn.session.input.is_ending = conn.ended;
         // Before the run: an answer that comes meanwhile is news.
-        (conn.answered, conn.sent) = (conn.session.flow.answered(), conn.session.flow.sent());
+        conn.answered = conn.session.flow.answered();
+        conn.sent = conn.session.flow.sent();
         self.context.plans_space = self.ports.plans.space();
         self.context.request_space = self.dispatcher.space(&mut self.ports.requests);
         let before = activity::totals(&self.context.counters);
@@ -286,13 +287,13 @@ impl Take {
     /// Unfinished commands of all connections together have a bound: whoever passes it is told so and closed.
     fn bound_rest(&mut self, index: u32) {
         let Some(conn) = self.connections[index as usize].as_mut() else { return };
-        let passed = self.context.options.partial_bytes_max < self.rest_bytes && !conn.rest.is_empty();
-        let is_known = conn.session.login.is_authenticated;
-        if passed && is_known && conn.stop == Stop::Starved && self.evict_unauthenticated() {
+        let is_over_limit = self.context.options.partial_bytes_max < self.rest_bytes;
+        let must_give_up = is_over_limit && !conn.rest.is_empty() && conn.stop == Stop::Starved;
+        if must_give_up && conn.session.login.is_authenticated && self.evict_unauthenticated() {
             return;
         }
         let Some(conn) = self.connections[index as usize].as_mut() else { return };
-        if passed && conn.stop == Stop::Starved && self.context.plans.len() < self.context.plans_space {
+        if must_give_up && self.context.plans.len() < self.context.plans_space {
             self.context.counters.refused_overload += 1;
             let error = format!(
                 "OVERLOADED incomplete commands of all clients use too much memory: more than {} bytes, a limit that follows \
@@ -317,12 +318,14 @@ impl Take {
             !conn.session.login.is_authenticated && !conn.finished && !conn.rest.is_empty()
         };
         let found = self.connections.iter().position(|conn| conn.as_ref().is_some_and(is_unauthenticated));
-        let Some(index) = found.filter(|_| self.context.plans.len() < self.ports.plans.space()) else {
+        let Some(index) = found else { return false };
+        if self.ports.plans.space() <= self.context.plans.len() {
             return false;
-        };
+        }
         self.finish(index as u32, Plan::Abandon);
         let conn = self.connections[index].as_mut().expect("it was found");
-        if !std::mem::replace(&mut conn.watched, true) {
+        if !conn.watched {
+            conn.watched = true;
             self.watched.push(index as u32);
         }
         true
@@ -352,30 +355,46 @@ impl Take {
         let Some(conn) = self.connections[place].as_mut() else { return };
         let hold = conn.hold(&self.context.options, self.ports.settled.unsent.get());
         let reads = self.stall(index, hold, driver) || hold.is_none();
-        let Some(conn) = self.connections[place].as_mut() else { return };
-        let over = conn.ended || conn.finished;
-        let (token_generation, fd) = (conn.generation, conn.fd);
-        if !over && reads && !conn.receiving {
-            conn.receiving = true;
-            let token = self.token(index, token_generation);
-            driver.submit(Op::Receive { fd }, token);
-        } else if (conn.ended || !reads) && !conn.finished && conn.receiving && !conn.stopping {
-            conn.stopping = true;
-            let token = self.token(index, token_generation);
-            driver.submit(Op::StopReceive { fd }, token);
-        }
-        let live = self.connections[place].as_ref().filter(|conn| !conn.finished);
-        let paused =
-            live.and_then(|conn| conn.session.paused_until()).filter(|until| self.context.now < *until);
-        if let Some(until) = live.and_then(|conn| conn.linger).or(paused) {
-            self.wake_by(until);
-        }
+        self.set_receiving(index, reads, driver);
+        self.schedule_wake(index);
         if let Some(conn) = self.connections[place].as_mut()
             && !conn.watched
             && (conn.waits() || hold.is_some())
         {
             conn.watched = true;
             self.watched.push(index);
+        }
+    }
+
+    /// Starts or stops the receive operation of a connection. `reads` is whether its input is wanted now.
+    fn set_receiving(&mut self, index: u32, reads: bool, driver: &mut dyn Driver) {
+        let Some(conn) = self.connections[index as usize].as_mut() else { return };
+        if conn.finished {
+            return;
+        }
+        let should_receive = reads && !conn.ended;
+        let op = if should_receive && !conn.receiving {
+            conn.receiving = true;
+            Op::Receive { fd: conn.fd }
+        } else if !should_receive && conn.receiving && !conn.stopping {
+            conn.stopping = true;
+            Op::StopReceive { fd: conn.fd }
+        } else {
+            return;
+        };
+        let generation = conn.generation;
+        driver.submit(op, self.token(index, generation));
+    }
+
+    /// Asks for a turn at the time when a connection stops lingering, or its pause ends.
+    fn schedule_wake(&mut self, index: u32) {
+        let Some(conn) = &self.connections[index as usize] else { return };
+        if conn.finished {
+            return;
+        }
+        let paused_until = conn.session.paused_until().filter(|until| self.context.now < *until);
+        if let Some(until) = conn.linger.or(paused_until) {
+            self.wake_by(until);
         }
     }
 
@@ -405,7 +424,8 @@ impl Take {
             }
             return reads;
         }
-        let (now, fd) = (self.context.now, conn.fd);
+        let now = self.context.now;
+        let fd = conn.fd;
         let totals = Totals { unsent: self.ports.settled.unsent.get(), backlog: self.backlog_bytes };
         // A rejected backlog is discarded before more is read.
         let is_behind = conn.rejection.is_some() && matches!(conn.stop, Stop::Budget | Stop::Full);
@@ -443,10 +463,11 @@ impl Take {
         if conn.stop == Stop::Starved {
             conn.backlog = None;
         }
-        let counted = if conn.backlog.is_some() { (0, conn.rest.len()) } else { (conn.rest.len(), 0) };
-        let before = std::mem::replace(&mut conn.counted, counted);
-        self.rest_bytes = self.rest_bytes + counted.0 - before.0;
-        self.backlog_bytes = self.backlog_bytes + counted.1 - before.1;
+        let len = conn.rest.len();
+        let (rest, backlog) = if conn.backlog.is_some() { (0, len) } else { (len, 0) };
+        let (rest_before, backlog_before) = std::mem::replace(&mut conn.counted, (rest, backlog));
+        self.rest_bytes = self.rest_bytes + rest - rest_before;
+        self.backlog_bytes = self.backlog_bytes + backlog - backlog_before;
     }
 
     /// Looks at the seats that wait for something. Returns how much was done.
@@ -458,13 +479,7 @@ impl Take {
             let Some(conn) = self.connections[index as usize].as_mut() else { continue };
             if conn.finished && conn.session.flow.is_gone() {
                 conn.session.charge_replies(self.context.now);
-                self.connections[index as usize] = None;
-                if let Some(identity) = self.context.directory[index as usize].take() {
-                    self.unauthenticated.remove(identity.id);
-                }
-                self.free.push(index);
-                self.open -= 1;
-                self.context.front_ends.release();
+                self.free_connection(index);
                 freed += 1;
                 continue;
             }
@@ -477,7 +492,8 @@ impl Take {
             self.follow_up(index, driver);
         }
         let connections = &mut self.connections;
-        let (options, unsent) = (&self.context.options, self.ports.settled.unsent.get());
+        let options = &self.context.options;
+        let unsent = self.ports.settled.unsent.get();
         self.watched.retain(|index| {
             let Some(conn) = connections[*index as usize].as_mut() else { return false };
             conn.watched = conn.waits() || conn.hold(options, unsent).is_some();
@@ -486,17 +502,29 @@ impl Take {
         (self.context.counters.commands + self.context.queued_parts - before) as usize + freed
     }
 
+    /// Forgets a connection whose socket is closed, so that its index can be used again.
+    fn free_connection(&mut self, index: u32) {
+        self.connections[index as usize] = None;
+        if let Some(identity) = self.context.directory[index as usize].take() {
+            self.unauthenticated.remove(identity.id);
+        }
+        self.free.push(index);
+        self.open -= 1;
+        self.context.front_ends.release();
+    }
+
     /// Fetches large values for the connections that are being sent some. Returns how many commands it submitted.
     fn fetch_values(&mut self, driver: &mut dyn Driver) -> usize {
         for index in self.ports.settled.streaming.take() {
-            if let Some(conn) =
-                self.connections[index as usize].as_mut().filter(|conn| conn.fetcher.is_none())
+            if let Some(conn) = &mut self.connections[index as usize]
+                && conn.fetcher.is_none()
             {
                 conn.fetcher = Some(Box::new(Fetcher::new(self.context.now)));
                 self.streaming.push(index);
             }
         }
-        let (mut streaming, mut submitted) = (std::mem::take(&mut self.streaming), 0);
+        let mut streaming = std::mem::take(&mut self.streaming);
+        let mut submitted = 0;
         streaming.retain(|&index| {
             let Some(conn) = self.connections[index as usize].as_mut() else { return false };
             let Some(fetcher) = &mut conn.fetcher else { return false };
@@ -537,9 +565,9 @@ impl Take {
             self.broken = broken;
             self.search_at = self.context.now.after(SEARCH_EVERY);
             for index in 0..self.connections.len() as u32 {
-                if self.connections[index as usize]
-                    .as_ref()
-                    .is_some_and(|conn| !conn.finished && !conn.watched)
+                if let Some(conn) = &self.connections[index as usize]
+                    && !conn.finished
+                    && !conn.watched
                 {
                     self.follow_up(index, driver);
                 }
@@ -610,7 +638,8 @@ impl Take {
 
     /// A receive has ended, or brought bytes.
     fn received(&mut self, completion: Completion, driver: &mut dyn Driver) {
-        let (index, generation) = (completion.token.value as u32, (completion.token.value >> 32) as u32);
+        let index = completion.token.value as u32;
+        let generation = (completion.token.value >> 32) as u32;
         let live = |conn: &&mut Connection| conn.generation == generation && !conn.finished;
         let conn = self.connections.get_mut(index as usize).and_then(|s| s.as_mut()).filter(live);
         let Some(conn) = conn else {
@@ -685,7 +714,11 @@ impl Agent for Take {
         let value = completion.token.value;
         match completion.outcome {
             Outcome::Accepted(fd) => {
-                if let Some(fd) = self.port.as_mut().map_or(Some(fd), |port| port.spread(fd, driver)) {
+                let kept = match &mut self.port {
+                    Some(port) => port.spread(fd, driver),
+                    None => Some(fd),
+                };
+                if let Some(fd) = kept {
                     self.arrive(fd, driver);
                 }
             }
@@ -701,20 +734,24 @@ impl Agent for Take {
     }
 
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
-        (self.context.now, self.context.clock) = (driver.now(), driver.clock());
+        self.context.now = driver.now();
+        self.context.clock = driver.clock();
         self.context.refresh(&self.ports.settled);
         self.context.view.follow();
         if !self.context.draining && self.context.view.facts.drain.get() == 1 {
             self.begin_drain(driver);
         }
         self.displace_for_others(driver);
-        let admitted = self.admit_arrivals(driver);
+        let mut done = self.admit_arrivals(driver);
         self.wake = None;
         self.follow_users(driver);
         self.follow_disconnections(driver);
         self.search(driver);
-        let done = self.attend(driver) + self.follow_events(driver) + self.fetch_values(driver);
-        let done = done + self.answer_census(driver) + self.send_requests(driver) + admitted;
+        done += self.attend(driver);
+        done += self.follow_events(driver);
+        done += self.fetch_values(driver);
+        done += self.answer_census(driver);
+        done += self.send_requests(driver);
         self.publish();
         self.activity.publish(&self.context);
         done

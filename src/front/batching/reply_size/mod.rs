@@ -90,7 +90,8 @@ fn can_be_reached(offset: &[u8]) -> bool {
 
 impl Sent {
     fn clear(&mut self) {
-        (self.all, self.moved) = (0, 0);
+        self.all = 0;
+        self.moved = 0;
         self.cells.clear();
     }
     fn note(&mut self, hash: Option<u64>, longest: u64) {
@@ -143,7 +144,7 @@ impl Largest {
         let stored = |arg: &[u8]| if BATCH_BYTES_MAX < arg.len() { CHUNK_BYTES } else { arg.len() };
         let longest = args.clone().map(stored).max().unwrap_or(0) as u64;
         let has_one_key = !matches!(op, Op::Mset | Op::Msetnx | Op::JsonMset | Op::Eval | Op::Evalsha);
-        let key = args.next().filter(|_| has_one_key && SMALL_MAX < longest);
+        let key = if has_one_key && SMALL_MAX < longest { args.next() } else { None };
         let hash = key.and_then(|key| self.bounds.hash(key));
         self.sent[0].note(hash, longest);
     }
@@ -151,8 +152,9 @@ impl Largest {
     #[cold]
     fn note_moved<'a>(&mut self, mut args: impl Iterator<Item = &'a [u8]>) {
         let [from, to] = [args.next(), args.next()].map(Option::unwrap_or_default);
-        let (string, record) = (self.string(from), self.stored_record(from));
-        let hash = self.bounds.hash(to).filter(|_| SMALL_MAX < string);
+        let string = self.string(from);
+        let record = self.stored_record(from);
+        let hash = if SMALL_MAX < string { self.bounds.hash(to) } else { None };
         self.sent[0].note(hash, string);
         self.sent[0].moved = self.sent[0].moved.max(record);
     }
@@ -255,7 +257,7 @@ impl Largest {
         self.stored_record(key).max(now.moved).max(before.moved) + self.growth
     }
     fn stored_record(&self, key: &[u8]) -> u64 {
-        let hash = self.bounds.hash(key).filter(|_| LOOK_UP_ABOVE < self.record);
+        let hash = if LOOK_UP_ABOVE < self.record { self.bounds.hash(key) } else { None };
         hash.map_or(self.record, |hash| self.record.min(self.bounds.of(hash).record.bytes_max()))
     }
 
@@ -274,7 +276,8 @@ impl Largest {
 
     fn scan<'a>(&self, args: impl Iterator<Item = &'a [u8]>) -> u64 {
         // As the store reads them: in pairs, of which the last of a name counts.
-        let (mut options, mut count) = (args.skip(1), None);
+        let mut options = args.skip(1);
+        let mut count = None;
         while let (Some(name), Some(value)) = (options.next(), options.next()) {
             count = if name.eq_ignore_ascii_case(b"COUNT") { Some(value) } else { count };
         }

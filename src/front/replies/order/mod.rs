@@ -120,8 +120,8 @@ impl Outcome {
             return Some(Dropped::Failed(*why));
         }
         let reply = self.first(range);
-        (!is_attempt || REPEATED.iter().any(|start| reply.starts_with(start)))
-            .then_some(Dropped::Reply(reply))
+        let is_hidden = !is_attempt || REPEATED.iter().any(|start| reply.starts_with(start));
+        is_hidden.then_some(Dropped::Reply(reply))
     }
     /// The reply to the first command of a range.
     fn first(&self, range: &Range) -> Bytes {
@@ -152,22 +152,28 @@ impl Outcome {
         is_cut_off: bool,
         statistics: Option<&Statistics>,
     ) {
-        let (first, count) = (range.first as usize, range.count as usize);
+        let first = range.first as usize;
+        let count = range.count as usize;
         if let (Outcome::Failed(why), Some(statistics)) = (self, statistics) {
             statistics.count_error(&failure_text(*why).as_bytes()[1..], count);
         }
         match self {
             Outcome::Replies(replies, ends) => {
                 let start = if first == 0 { 0 } else { ends[first - 1] as usize };
-                let (ends, mut at) = (&ends[first..first + count], start);
-                let (mut may_have_large, mut is_full) = (false, false);
-                for end in ends {
-                    match (&replies[std::mem::replace(&mut at, *end as usize)..*end as usize], statistics) {
-                        ([b'-', text @ ..], Some(statistics)) => {
-                            statistics.count_error(text, 1);
-                            is_full |= text.starts_with(b"OOM ");
-                        }
-                        (reply, _) => may_have_large = may_have_large || stream::may_have_large(reply),
+                let ends = &ends[first..first + count];
+                let mut may_have_large = false;
+                let mut is_full = false;
+                let mut at = start;
+                for &end in ends {
+                    let reply = &replies[at..end as usize];
+                    at = end as usize;
+                    if let [b'-', text @ ..] = reply
+                        && let Some(statistics) = statistics
+                    {
+                        statistics.count_error(text, 1);
+                        is_full |= text.starts_with(b"OOM ");
+                    } else {
+                        may_have_large = may_have_large || stream::may_have_large(reply);
                     }
                 }
                 if is_full {
@@ -178,10 +184,12 @@ impl Outcome {
                     outbox.push(replies, start, ends[count - 1] as usize);
                 }
             }
-            Outcome::Failed(Failure::NoLeader) if is_cut_off => {
-                (0..count).for_each(|_| outbox.push_small(CUT_OFF.as_bytes()))
+            Outcome::Failed(why) => {
+                let text = if *why == Failure::NoLeader && is_cut_off { CUT_OFF } else { failure_text(*why) };
+                for _ in 0..count {
+                    outbox.push_small(text.as_bytes());
+                }
             }
-            Outcome::Failed(why) => (0..count).for_each(|_| outbox.push_small(failure_text(*why).as_bytes())),
             Outcome::Parts(_) => unreachable!("{UNDIVIDED}"),
         }
     }
@@ -218,7 +226,8 @@ impl Outcome {
 #[cold]
 fn push_with_cure(outbox: &mut Outbox, flow: &Flow, replies: &Bytes, mut start: usize, ends: &[u32]) {
     for end in ends.iter().map(|end| *end as usize) {
-        let whole = std::mem::replace(&mut start, end)..end;
+        let whole = start..end;
+        start = end;
         if replies[whole.clone()].starts_with(b"-OOM command not allowed when used memory > 'maxmemory'.") {
             outbox.push(replies, whole.start, end - 2);
             outbox.push_small(b" Delete keys, or raise it with `quorate ctl groups set-quota`.\r\n");
@@ -380,8 +389,10 @@ impl Line {
         let mut write = |outcome: &Outcome, range: &Range| {
             outcome.write(range, &mut self.outbox, &self.flow, is_cut_off, statistics)
         };
+        if self.broken || range.silent {
+            return 0;
+        }
         match receivers {
-            _ if self.broken || range.silent => {}
             Some(receivers) => outcome.write_counted(range, &receivers, write),
             None => write(outcome, range),
         }
@@ -486,11 +497,9 @@ impl Order {
                 let pending = if internal.kind == Kind::Write { &mut self.writes } else { &mut self.reads };
                 pending.expect(conn_id, internal.range.batch);
                 if internal.purpose != Purpose::Chunk {
-                    return self
-                        .line(conn_id)
-                        .expect("plans are of open connections")
-                        .internal
-                        .push(*internal);
+                    let line = self.line(conn_id).expect("plans are of open connections");
+                    line.internal.push(*internal);
+                    return;
                 }
             }
             Plan::Abandon => self.break_off(conn_id),
@@ -546,7 +555,9 @@ impl Order {
         if pending.settled < number && is_first {
             self.early.push((kind, number));
         }
-        conn_ids.into_iter().for_each(|conn_id| self.list(conn_id));
+        for conn_id in conn_ids {
+            self.list(conn_id);
+        }
     }
 
     /// Starts and ends delays. Returns how many have ended.
@@ -605,8 +616,8 @@ impl Order {
         let conn_id = self.ready.pop()?;
         let had_gaps = self.line(conn_id).is_some_and(|line| line.outbox.has_gaps());
         self.serve(conn_id);
-        if let Some(line) =
-            self.line(conn_id).filter(|line| line.outbox.has_gaps() || !line.internal.is_empty())
+        if let Some(line) = self.line(conn_id)
+            && (line.outbox.has_gaps() || !line.internal.is_empty())
         {
             if !had_gaps && line.outbox.has_gaps() {
                 self.streaming.push(conn_id);
@@ -647,7 +658,8 @@ impl Order {
     #[cold]
     fn serve_internal(&mut self, conn_id: u32) {
         let Some(line) = self.lines[conn_id as usize].as_mut() else { return };
-        let (before, mut is_whole) = (line.outbox.bytes, true);
+        let before = line.outbox.bytes;
+        let mut is_whole = true;
         line.internal.retain(|InternalPlan { kind, range, purpose }| {
             let pending = if *kind == Kind::Write { &mut self.writes } else { &mut self.reads };
             !pending.serve(range, |outcome, range| {
@@ -672,17 +684,21 @@ impl Order {
     fn serve(&mut self, conn_id: u32) {
         let Some(line) = self.lines[conn_id as usize].as_mut() else { return };
         line.listed = false;
-        let (before, mut parts) = ((line.outbox.bytes, line.answered), 0);
+        let bytes_before = line.outbox.bytes;
+        let answered_before = line.answered;
+        let mut parts = 0;
         let statistics = self.statistics.as_deref();
         while let Some(plan) = line.waiting.front() {
-            let outbox = (!line.broken).then_some(&mut line.outbox);
             let count = match plan {
                 Plan::Local { bytes, count } => {
-                    outbox.into_iter().for_each(|outbox| outbox.push(bytes, 0, bytes.len()));
+                    if !line.broken {
+                        line.outbox.push(bytes, 0, bytes.len());
+                    }
                     *count
                 }
                 Plan::Write(range) | Plan::Read(range) => {
-                    let (range, writes) = (*range, matches!(plan, Plan::Write(_)));
+                    let range = *range;
+                    let writes = matches!(plan, Plan::Write(_));
                     let pending = if writes { &mut self.writes } else { &mut self.reads };
                     let deliver = |outcome: &Outcome, range: &Range| {
                         if writes && outcome.is_uncertain() {
@@ -692,7 +708,8 @@ impl Order {
                         let hidden =
                             line.deliver(outcome, range, &mut self.merging, self.is_cut_off, statistics);
                         parts += hidden;
-                        if let Some(statistics) = statistics.filter(|_| !is_probe || hidden == 0) {
+                        let is_hidden_probe = is_probe && 0 < hidden;
+                        if !is_hidden_probe && let Some(statistics) = statistics {
                             self.tally.count(&statistics.outcomes, outcome, range);
                         }
                     };
@@ -712,9 +729,9 @@ impl Order {
                 Plan::Span(SpanPlan(Boundary::End(end))) => {
                     let merge = line.merge.take().expect("a span begins before it ends");
                     self.merging -= merge.len();
-                    if let Some(outbox) = outbox.filter(|_| !end.is_silent) {
+                    if !line.broken && !end.is_silent {
                         let reply = Bytes::from(merge.finish(end));
-                        stream::push_replies(outbox, &line.flow, &reply, 0..reply.len());
+                        stream::push_replies(&mut line.outbox, &line.flow, &reply, 0..reply.len());
                     }
                     1
                 }
@@ -728,8 +745,8 @@ impl Order {
             line.answered += u64::from(count);
             line.pop_plan();
         }
-        self.unsent += line.outbox.bytes - before.0;
-        self.answered += line.answered - before.1 - parts;
+        self.unsent += line.outbox.bytes - bytes_before;
+        self.answered += line.answered - answered_before - parts;
         // In this order: what counts as answered must not be missing from what is unsent.
         line.publish();
         line.flow.set_answered(line.answered);

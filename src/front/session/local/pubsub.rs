@@ -109,7 +109,8 @@ impl Session {
     pub(crate) fn publish(
         &mut self,
         context: &mut SessionContext,
-        (handle, op): (Handle, Op),
+        handle: Handle,
+        op: Op,
         args: Args,
         counts: &CommandCounts,
     ) -> Taken {

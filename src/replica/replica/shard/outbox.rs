@@ -2,6 +2,7 @@
 
 use super::{Effects, Shard};
 use quorate_consensus::bft::FaultProof;
+use quorate_consensus::outbox::Install;
 use quorate_consensus::{Fetch, Outbox, ProtocolExt, Send, Target};
 use quorate_core::base::{GROUP_ONE, Ticket};
 use quorate_core::wire::grouped::append_selected;
@@ -22,9 +23,11 @@ impl<E: ProtocolExt> Shard<E> {
         let me = self.options.me;
         let mut sendable = std::mem::take(&mut self.sendable);
         for Send { group, to, message, .. } in sendable.drain(..) {
+            // It was held in the gate while its group was dropped.
+            if group != GROUP_ONE && !self.replicas.contains_key(&group) {
+                continue;
+            }
             match to {
-                // It was held in the gate while its group was dropped.
-                _ if group != GROUP_ONE && !self.replicas.contains_key(&group) => (),
                 Target::One(to) => effects.outgoing.push(Outgoing { to, group, message }),
                 Target::Others => {
                     for to in self.members(group).iter().filter(|n| *n != me) {
@@ -50,7 +53,8 @@ impl<E: ProtocolExt> Shard<E> {
     fn collect_rare_effects(&mut self, effects: &mut Effects) {
         effects.faults.append(&mut self.outbox.faults);
         for ship in self.outbox.ships.drain(..) {
-            let (job, group) = (ship.job, ship.group);
+            let job = ship.job;
+            let group = ship.group;
             match ship.fetch {
                 Fetch::Entries { from, count, bytes } => {
                     effects.fetches.push(LogFetch { job, group, from, count, bytes });
@@ -66,10 +70,10 @@ impl<E: ProtocolExt> Shard<E> {
         let proof =
             |c: FaultProof| (c.group, Keep::Proof { accused: c.accused, kind: c.kind, proof: c.proof });
         append_selected(&mut effects.keeps, self.outbox.fault_proofs.drain(..).map(proof));
-        for i in self.outbox.installs.drain(..) {
-            let id = SnapshotId { group: i.group, slot: i.slot, term: i.term, stamp: i.stamp };
-            let (offset, total, body) = (i.offset, i.total, i.body);
-            effects.keeps.push(match i.certified {
+        for install in self.outbox.installs.drain(..) {
+            let Install { group, slot, term, stamp, offset, total, body, certified } = install;
+            let id = SnapshotId { group, slot, term, stamp };
+            effects.keeps.push(match certified {
                 Some(certified) => Keep::Range { id, offset, total, body, certified },
                 None => Keep::PeerChunk { id, offset, total, body },
             });

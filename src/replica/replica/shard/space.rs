@@ -16,12 +16,13 @@ impl<E: ProtocolExt> GroupReplica<E> {
     /// Whether the members whose disks have space are too few for a quorum.
     #[inline]
     pub(in crate::replica) fn is_quorum_short(&self) -> bool {
-        !self.short_members.is_empty() && !self.capabilities.is_eventual() && {
-            let members = self.members();
-            let tolerated =
-                members.len().saturating_sub(1) / if self.capabilities.is_byzantine() { 3 } else { 2 };
-            tolerated < members.and(self.short_members).len()
+        if self.short_members.is_empty() || self.capabilities.is_eventual() {
+            return false;
         }
+        let members = self.members();
+        let tolerated =
+            members.len().saturating_sub(1) / if self.capabilities.is_byzantine() { 3 } else { 2 };
+        tolerated < members.and(self.short_members).len()
     }
 }
 
@@ -35,7 +36,8 @@ impl<E: ProtocolExt> Shard<E> {
         members: NodeSet,
         linked: NodeSet,
     ) {
-        let (me, is_low) = (self.origin().node, self.is_low_on_space());
+        let me = self.origin().node;
+        let is_low = self.is_low_on_space();
         let Some(replica) = self.replicas.get_mut(&group) else { return };
         let linked = (!members.and(replica.members()).is_empty()).then_some(linked);
         let unreachable = linked.map(|it| replica.members().without(it.or([me].into_iter().collect())));
@@ -44,11 +46,14 @@ impl<E: ProtocolExt> Shard<E> {
             return;
         }
         replica.short_members = members;
-        replica.engine.set_log_space(match () {
-            _ if is_low => LogSpace::None,
-            _ if members.contains(me) && !replica.is_quorum_short() => LogSpace::Little,
-            _ => LogSpace::Enough,
-        });
+        let space = if is_low {
+            LogSpace::None
+        } else if members.contains(me) && !replica.is_quorum_short() {
+            LogSpace::Little
+        } else {
+            LogSpace::Enough
+        };
+        replica.engine.set_log_space(space);
         self.touched.push(group);
     }
 }
