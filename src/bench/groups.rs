@@ -9,6 +9,7 @@ use super::topology::{LOAD_CLASS, Topology};
 use crate::error::GenerateError;
 use quorate_core::base::Instant;
 use quorate_runtime::http::client::Client;
+use quorate_runtime::io::wait;
 use quorate_runtime::io::{clock, process};
 use std::io::{self, BufRead, BufReader, Write};
 use std::sync::Arc;
@@ -115,11 +116,11 @@ impl Recovery {
         let thread = std::thread::spawn(move || {
             let stop = || flag.load(Ordering::Relaxed);
             // The time is stored before the signal is sent, and a probe must not reach the victim in between.
-            while killed_at.load(Ordering::Relaxed) == 0 || machine::resident_bytes(victim).is_some() {
-                if stop() {
-                    return Err(GenerateError::Interrupted.into());
-                }
-                std::thread::sleep(Duration::from_millis(2));
+            let is_dead =
+                || killed_at.load(Ordering::Relaxed) != 0 && machine::resident_bytes(victim).is_none();
+            wait::until(Duration::MAX, Duration::from_millis(2), || is_dead() || stop());
+            if stop() && !is_dead() {
+                return Err(GenerateError::Interrupted.into());
             }
             await_serving(&endpoint, keys, &stop)?;
             Ok(clock::monotonic().since(Instant(killed_at.load(Ordering::Relaxed))))
@@ -158,14 +159,8 @@ pub(super) fn leaders(admins: &[String], count: u32) -> Result<Vec<usize>, LoadE
             || (0..admins.len()).map(|node| leaders[1..].iter().filter(|leader| **leader == node).count());
         led().max() <= led().min().map(|fewest| fewest + 1)
     };
-    let limit = clock::monotonic().after(SETTLE_WITHIN);
-    loop {
-        let found = ask();
-        if found.as_ref().is_ok_and(is_even) || limit <= clock::monotonic() {
-            return found.map_err(|last| LoadError::NoLeader { endpoints: admins.join(", "), last });
-        }
-        std::thread::sleep(10 * RETRY_AFTER);
-    }
+    wait::poll(SETTLE_WITHIN, 10 * RETRY_AFTER, ask, |found| found.as_ref().is_ok_and(is_even))
+        .map_err(|last| LoadError::NoLeader { endpoints: admins.join(", "), last })
 }
 
 /// Lets the nodes settle, then measures them for `duration` or five seconds, whichever is shorter.
@@ -197,12 +192,8 @@ pub(super) fn at_rest(
 }
 
 fn sleep(time: Duration, observer: &dyn Observer) -> Result<(), LoadError> {
-    let end = clock::monotonic().after(time);
-    while clock::monotonic() < end {
-        if observer.is_interrupted() {
-            return Err(GenerateError::Interrupted.into());
-        }
-        std::thread::sleep(5 * RETRY_AFTER);
+    if wait::until(time, 5 * RETRY_AFTER, || observer.is_interrupted()) {
+        return Err(GenerateError::Interrupted.into());
     }
     Ok(())
 }

@@ -6,7 +6,8 @@ use super::error::LoadError;
 use quorate_runtime::config::knobs::{Kind, Knob};
 use quorate_runtime::config::{Layers, Origin};
 use quorate_runtime::io::backend;
-use quorate_runtime::io::{clock, process};
+use quorate_runtime::io::process;
+use quorate_runtime::io::wait;
 use std::io::{self, BufRead, BufReader};
 use std::net::TcpListener;
 use std::ops::{Deref, DerefMut};
@@ -158,11 +159,13 @@ impl Process {
     }
 
     fn wait_stopped(&mut self) -> Option<ExitStatus> {
-        let deadline = clock::monotonic().after(TIMEOUT);
-        while matches!(self.child.try_wait(), Ok(None)) && clock::monotonic() < deadline {
-            std::thread::sleep(POLL_INTERVAL);
-        }
-        self.child.try_wait().ok().flatten()
+        let status = wait::poll(
+            TIMEOUT,
+            POLL_INTERVAL,
+            || self.child.try_wait(),
+            |status| !matches!(status, Ok(None)),
+        );
+        status.ok().flatten()
     }
 
     fn kill_and_wait(&mut self) -> io::Result<ExitStatus> {

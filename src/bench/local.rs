@@ -16,6 +16,7 @@ use quorate_runtime::http::client::Client;
 use quorate_runtime::http::client::HTTP_TIMEOUT;
 use quorate_runtime::http::token::Token;
 use quorate_runtime::io::clock;
+use quorate_runtime::io::wait;
 use serde::Deserialize;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -224,16 +225,8 @@ impl Cluster {
     /// Which endpoint leads, waiting at most `timeout` for one that does.
     pub fn wait_leader(&self, timeout: Duration) -> Result<usize, LoadError> {
         let endpoints = self.endpoints();
-        let limit = clock::monotonic().after(timeout);
-        loop {
-            match node_info::leader(&endpoints, None) {
-                Ok(leader) => return Ok(leader),
-                Err(last) if limit <= clock::monotonic() => {
-                    return Err(LoadError::NoLeader { endpoints: endpoints.join(", "), last });
-                }
-                Err(_) => std::thread::sleep(ASK_EVERY),
-            }
-        }
+        wait::poll(timeout, ASK_EVERY, || node_info::leader(&endpoints, None), Result::is_ok)
+            .map_err(|last| LoadError::NoLeader { endpoints: endpoints.join(", "), last })
     }
 }
 

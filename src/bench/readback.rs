@@ -10,6 +10,7 @@ use crate::history::{HistoryRecorder, Recording};
 use crate::node_info;
 use bytes::BytesMut;
 use quorate_runtime::io::clock;
+use quorate_runtime::io::wait;
 use std::io::{Read, Write};
 use std::time::Duration;
 
@@ -41,23 +42,20 @@ pub(super) fn read_back(
     };
     let mut endpoint = 0;
     for chunk in keys.chunks((PIPELINE_BYTES / plan.value_bytes.max(1)).clamp(PIPELINE.0, PIPELINE.1)) {
-        let limit = clock::monotonic().after(WITHIN);
         let mut left = chunk.to_vec();
         let mut last = String::new();
-        while !left.is_empty() {
+        let is_read = wait::until(WITHIN, PAUSE, || {
             let address = &endpoints[endpoint % endpoints.len()];
             endpoint += 1;
             match reader.read(address, auth_command(setup.user, plan.password.as_deref()), &left) {
                 Ok(again) => left = again,
                 Err(error) => last = format!("{address}: {error}"),
             }
-            if !left.is_empty() {
-                if limit <= clock::monotonic() {
-                    let what = format!("{} keys could not be read back within {WITHIN:?}", left.len());
-                    return Err(LoadError::Child { what, cure: format!("last error: {last}") });
-                }
-                std::thread::sleep(PAUSE);
-            }
+            left.is_empty()
+        });
+        if !is_read {
+            let what = format!("{} keys could not be read back within {WITHIN:?}", left.len());
+            return Err(LoadError::Child { what, cure: format!("last error: {last}") });
         }
     }
     Ok(())

@@ -5,7 +5,8 @@ use super::init::Layout;
 use crate::files::NodeLayout;
 use quorate_bench::launch::{self, NotReady, Process};
 use quorate_core::base::NodeId;
-use quorate_runtime::io::{clock, process};
+use quorate_runtime::io::process;
+use quorate_runtime::io::wait;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::Duration;
@@ -59,18 +60,15 @@ impl Children {
 
     /// The next node that has ended by itself, waiting at most `timeout`.
     pub fn ended(&mut self, timeout: Duration) -> Option<(NodeId, ExitStatus)> {
-        let deadline = clock::monotonic().after(timeout);
-        loop {
+        let take_ended = || {
             for index in 0..self.nodes.len() {
                 if let Ok(Some(status)) = self.nodes[index].1.try_wait() {
                     return Some((self.nodes.remove(index).0, status));
                 }
             }
-            if deadline <= clock::monotonic() {
-                return None;
-            }
-            std::thread::sleep(POLL_INTERVAL);
-        }
+            None
+        };
+        wait::poll(timeout, POLL_INTERVAL, take_ended, Option::is_some)
     }
 
     /// Returns the number of remaining processes.

@@ -19,6 +19,7 @@ use quorate_replica::identity::members;
 use quorate_replica::identity::members::plan::Rejected;
 use quorate_replica::replica::agent::Question;
 use quorate_replica::sync::env;
+use quorate_runtime::io::wait;
 use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Instant;
@@ -160,20 +161,14 @@ impl<'a> Change<'a> {
     }
 
     fn await_candidate(&self) -> Result<Candidate, Error> {
-        let until = self.deadline();
-        loop {
-            self.run.running()?;
-            match self.connect()? {
-                Ok(candidate) => return Ok(candidate),
-                Err(_) if Instant::now() < until => std::thread::sleep(10 * POLL),
-                Err(error) => {
-                    return Err(Error::Membership(format!(
-                        "{0} does not wait to be added: {error}; start it first with an empty data_dir, the members as peers, and join = true",
-                        self.node_id
-                    )));
-                }
-            }
-        }
+        let connect = || self.run.running().and_then(|_| self.connect());
+        let timeout = self.run.config.request_timeout();
+        wait::poll(timeout, 10 * POLL, connect, |outcome| !matches!(outcome, Ok(Err(_))))?.map_err(|error| {
+            Error::Membership(format!(
+                "{0} does not wait to be added: {error}; start it first with an empty data_dir, the members as peers, and join = true",
+                self.node_id
+            ))
+        })
     }
 
     /// The inner error means that no node waits at the address.

@@ -17,7 +17,9 @@ use quorate_node::startup::threads::panic_message;
 use quorate_replica::events::{Event, Field, Severity};
 use quorate_replica::sync::bell::Give;
 use quorate_runtime::config::Resolved;
+use quorate_runtime::io::wait;
 use std::collections::VecDeque;
+use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
@@ -98,14 +100,16 @@ impl Run {
         until: Instant,
         mut look: impl FnMut() -> Option<T>,
     ) -> Result<Option<T>, Error> {
-        loop {
+        let look_while_running = || {
             let has_ended = self.end.get().is_some();
             match look() {
-                None if has_ended => return self.running().map(|_| None),
-                None if Instant::now() < until => std::thread::sleep(POLL),
-                found => return Ok(found),
+                None if has_ended => ControlFlow::Break(self.running().map(|_| None)),
+                None => ControlFlow::Continue(()),
+                found => ControlFlow::Break(Ok(found)),
             }
-        }
+        };
+        let within = until.saturating_duration_since(Instant::now());
+        wait::poll(within, POLL, look_while_running, ControlFlow::is_break).break_value().unwrap_or(Ok(None))
     }
 
     /// The journal, without the entries that the newest durable snapshot covers.

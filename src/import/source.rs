@@ -7,6 +7,7 @@ use super::resp_client::Reply;
 use super::target::Target;
 use quorate_catalog::SLOTS;
 use quorate_control::members::{Failure, Kind};
+use quorate_runtime::io::wait;
 use std::time::{Duration, Instant};
 
 /// An idle master pings its replicas every 10 s by default.
@@ -55,13 +56,12 @@ impl Live {
             return Ok(());
         }
         say("The source is a replica. Waiting until it hears from its master.");
-        while self.check_health()?.offset() == first.offset() {
-            if MASTER_SILENCE_MAX < start.elapsed() {
-                return Err(self.unfit(&format!(
+        let within = MASTER_SILENCE_MAX.saturating_sub(start.elapsed());
+        let has_received = || self.check_health().map(|health| health.offset() != first.offset());
+        if !wait::poll(within, POLL_INTERVAL, has_received, |answer| !matches!(answer, Ok(false)))? {
+            return Err(self.unfit(&format!(
                     "it is a replica that has received nothing from its master for {MASTER_SILENCE_MAX:?}; repair the link, or import from the master"
                 )));
-            }
-            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }

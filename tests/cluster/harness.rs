@@ -12,6 +12,7 @@ use super::root::Network;
 use quorate_bench::launch::{self, Process};
 use quorate_bench::proxy::Shape;
 use quorate_bench::wan::{Site, Wan};
+use quorate_runtime::io::wait;
 use quorate_runtime::tls::{Connector, Trust};
 use std::io::BufReader;
 use std::path::{Path, PathBuf};
@@ -19,7 +20,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::ThreadId;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Waits are generous: they end on a condition, and only a broken node meets this bound.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -524,15 +525,9 @@ impl Drop for Cluster {
 }
 
 /// Asks until there is an answer. Only a broken node makes it give up.
-pub fn await_some<T>(mut ask: impl FnMut() -> Option<T>, what: impl Fn() -> String) -> T {
-    let begun = Instant::now();
-    loop {
-        if let Some(answer) = ask() {
-            return answer;
-        }
-        assert!(begun.elapsed() < TIMEOUT, "waited in vain: {}", what());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+pub fn await_some<T>(ask: impl FnMut() -> Option<T>, what: impl Fn() -> String) -> T {
+    let answer = wait::poll(TIMEOUT, Duration::from_millis(20), ask, Option::is_some);
+    answer.unwrap_or_else(|| panic!("waited in vain: {}", what()))
 }
 
 pub fn await_true(mut holds: impl FnMut() -> bool, what: impl Fn() -> String) {

@@ -3,6 +3,7 @@
 use super::control::ask;
 use super::{Pattern, ProxyPort, Relay, RelayOptions, Shape};
 use quorate_runtime::io::driver::{Doorbell, Driver};
+use quorate_runtime::io::wait;
 use quorate_runtime::io::{Uring, UringOptions};
 use serde_json::json;
 use std::io::{Read, Write};
@@ -114,9 +115,9 @@ fn bytes_pass_whole_both_ways_and_the_end_comes_last() {
     });
     stream.write_all(&sent).unwrap();
     assert!(ask(&proxy.control, "show").unwrap()["links"][0]["bytes"].as_u64().is_some());
-    while ask(&proxy.control, "show").unwrap()["links"][1]["bytes"].as_u64() != Some(3_000_000) {
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    wait::until(Duration::MAX, Duration::from_millis(5), || {
+        ask(&proxy.control, "show").unwrap()["links"][1]["bytes"].as_u64() == Some(3_000_000)
+    });
     stream.shutdown(std::net::Shutdown::Write).unwrap();
     assert_eq!(reading.join().unwrap(), 0, "the end arrives");
 }

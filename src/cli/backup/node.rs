@@ -13,6 +13,7 @@ use quorate_control::offline::new_cluster::NewCluster;
 use quorate_replica::sizes::Sizes;
 use quorate_runtime::config::Resolved;
 use quorate_runtime::fs as durable;
+use quorate_runtime::io::wait;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::io;
@@ -58,9 +59,7 @@ pub(crate) fn await_data(config: &Resolved, output: Output) {
         output.progress()(&format!("node {} is {text}", config.member_id()));
         crate::systemd::notify_ready(text);
     }
-    while path.exists() {
-        std::thread::sleep(Duration::from_millis(200));
-    }
+    wait::until(Duration::MAX, Duration::from_millis(200), || !path.exists());
 }
 
 pub(crate) fn run(args: &NodeArgs, output: Output) -> Result<(), Failure> {

@@ -16,6 +16,7 @@ use quorate_replica::status::Client;
 use quorate_runtime::config::units::{self, show_duration};
 use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT, in_parallel};
 use quorate_runtime::http::token::Token;
+use quorate_runtime::io::wait;
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -289,13 +290,13 @@ fn stop(args: &StopArgs, target: &Target<'_>, token: Token, output: Output) -> R
     let deadline = began.elapsed() + args.access.wait().min(FAILING_MAX);
     publish(None, &survey, (target, &args.access, token), output)?;
     // Each node ships what has come in meanwhile, and only then knows where the backup ends.
-    let restorable_ms = loop {
-        let nodes = statuses(&survey.addresses).unwrap_or_default();
-        if !is_running || nodes.iter().all(|(_, it)| it.stopped.is_some()) || deadline < began.elapsed() {
-            break nodes.iter().filter_map(|(_, it)| it.stopped?.restorable_ms).max();
-        }
-        std::thread::sleep(POLL_PAUSE);
-    };
+    let nodes = wait::poll(
+        deadline.saturating_sub(began.elapsed()),
+        POLL_PAUSE,
+        || statuses(&survey.addresses).unwrap_or_default(),
+        |nodes| !is_running || nodes.iter().all(|(_, it)| it.stopped.is_some()),
+    );
+    let restorable_ms = nodes.iter().filter_map(|(_, it)| it.stopped?.restorable_ms).max();
     let end = restorable_ms.map_or_default(|time| format!(", and can restore up to {}", show_time(time)));
     output.print(
         || format!("The continuous backup is off{end}. What it has shipped stays, and is no longer deleted."),

@@ -223,12 +223,10 @@ async fn collect(
 
 /// Without learners, a node is a member before it has the state.
 async fn await_service(host: &Host, new: &Joiner) -> Result<String, String> {
-    let (client, begun) = (host.client(&new.member.admin, HTTP_TIMEOUT), env::now());
-    while !has_learners(host.config()) && client.get("/readyz").await.is_err() {
-        if STATE_WITHIN <= env::since(begun) {
-            return Err(format!("node {} is a member, but does not serve; see its log", new.id));
-        }
-        env::sleep(PAUSE).await;
+    let client = host.client(&new.member.admin, HTTP_TIMEOUT);
+    let serves = async || has_learners(host.config()) || client.get("/readyz").await.is_ok();
+    if !env::wait_until(STATE_WITHIN, PAUSE, serves).await {
+        return Err(format!("node {} is a member, but does not serve; see its log", new.id));
     }
     Ok(format!("node {} serves", new.id))
 }

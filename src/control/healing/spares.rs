@@ -194,13 +194,11 @@ async fn store(
     let (client, begun) = (Client::new(&member.admin, HTTP_TIMEOUT, Some(control.token.clone())), env::now());
     for (_, part) in parts.iter().rev().filter(|(holder, _)| *holder == member.id) {
         let body = serde_json::to_vec(part).expect("plain data");
-        while let Err(error) = client.post_body("/healing/presigned", &body).await {
-            // It may not know a new operator key yet.
-            if !matches!(error, ClientError::Refused { status: 403, .. }) || LAG_MAX <= env::since(begun) {
-                return Err(error);
-            }
-            env::sleep(PAUSE).await;
-        }
+        let post = async || client.post_body("/healing/presigned", &body).await;
+        // It may not know a new operator key yet.
+        let is_final =
+            |answer: &Result<_, _>| !matches!(answer, Err(ClientError::Refused { status: 403, .. }));
+        env::poll(LAG_MAX.saturating_sub(env::since(begun)), PAUSE, post, is_final).await?;
     }
     Ok(())
 }

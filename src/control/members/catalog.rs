@@ -270,14 +270,10 @@ impl Driver {
     pub async fn distribute(&self, catalog: &Catalog, query: &str, needed: usize) -> Answers {
         let (path, body, begun) = (&format!("/catalog/adopt{query}"), &catalog.encode(), env::now());
         let ask = |address| async move {
-            loop {
-                match self.post(address, path, body, self.wait).await {
-                    Err(ClientError::Refused { status: 503, .. }) if env::since(begun) < self.wait => {
-                        env::sleep(PAUSE).await
-                    }
-                    answer => return answer,
-                }
-            }
+            let post = async || self.post(address, path, body, self.wait).await;
+            let is_final =
+                |answer: &Result<_, _>| !matches!(answer, Err(ClientError::Refused { status: 503, .. }));
+            env::poll(self.wait.saturating_sub(env::since(begun)), PAUSE, post, is_final).await
         };
         poll(&self.addresses, usize::MAX, GRACE, ask, |answers| needed <= answers.confirmations()).await
     }

@@ -32,8 +32,8 @@ pub fn member(id: MemberId, now: &Membership) -> Result<&Member, Failure> {
 
 /// Asks a node for its next keys, and returns the member with them. It gives the same keys until they are in force.
 pub(crate) async fn with_next_keys(id: MemberId, member: &Member, token: &Token) -> Result<Member, Failure> {
-    let (client, begun) = (Client::new(&member.admin, HTTP_TIMEOUT, Some(token.clone())), env::now());
-    loop {
+    let client = Client::new(&member.admin, HTTP_TIMEOUT, Some(token.clone()));
+    let ask = async || {
         let body = client.post("/keys/next").await?.body;
         let answer: Value = serde_json::from_str(&body).unwrap_or_default();
         let text = |name: &str| answer[name].as_str().unwrap_or_default();
@@ -42,16 +42,16 @@ pub(crate) async fn with_next_keys(id: MemberId, member: &Member, token: &Token)
             let message = format!("{} did not return valid keys: {body}", member.admin);
             return Err(Failure::new(Kind::ServerError, message));
         };
-        if key != member.key {
-            return Ok(Member { key, signing_key, ..member.clone() });
-        }
-        if LAG_MAX <= env::since(begun) {
-            let message =
-                format!("node {id} has not yet applied its previous key rotation; try again in a moment");
-            return Err(Failure::new(Kind::Unhealthy, message));
-        }
-        env::sleep(PAUSE).await;
+        Ok(Member { key, signing_key, ..member.clone() })
+    };
+    let is_unchanged = |next: &Member| next.key == member.key;
+    let next = env::poll(LAG_MAX, PAUSE, ask, |next| !next.as_ref().is_ok_and(is_unchanged)).await?;
+    if is_unchanged(&next) {
+        let message =
+            format!("node {id} has not yet applied its previous key rotation; try again in a moment");
+        return Err(Failure::new(Kind::Unhealthy, message));
     }
+    Ok(next)
 }
 
 /// Hands a committed membership to a node that may have no link, because it knows only revoked keys of its peers.
@@ -100,10 +100,6 @@ pub async fn await_links(member: &Member, config: &Resolved) {
     let is_down = |peer: &Value| peer["up"] == false;
     let has_link_down =
         |status: Value| status["peers"].as_array().is_some_and(|peers| peers.iter().any(is_down));
-    let begun = env::now();
-    while nodes::ask(&member.admin, "/statusz", config).await.is_some_and(has_link_down)
-        && env::since(begun) < RELINK_WITHIN
-    {
-        env::sleep(PAUSE).await;
-    }
+    let is_linked = async || !nodes::ask(&member.admin, "/statusz", config).await.is_some_and(has_link_down);
+    env::wait_until(RELINK_WITHIN, PAUSE, is_linked).await;
 }

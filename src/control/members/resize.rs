@@ -156,12 +156,8 @@ impl Resizer<'_> {
                 Ok(Phase::Paused)
             }
             Phase::Paused => {
-                let begun = env::now();
-                while !self.ask(false).await.iter().all(|it| it.has_paused)
-                    && env::since(begun) < DRAIN_WITHIN
-                {
-                    env::sleep(PAUSED_POLL).await;
-                }
+                let all_have_paused = async || self.ask(false).await.iter().all(|it| it.has_paused);
+                env::wait_until(DRAIN_WITHIN, PAUSED_POLL, all_have_paused).await;
                 Ok(Phase::Frozen)
             }
             _ if canary::on(Canary::ResizeWithoutFreeze) => Ok(Phase::Switched),

@@ -218,21 +218,19 @@ impl Resizer<'_> {
 /// from those of half-filled groups. A destination that is away must not prevent the restore.
 async fn await_checkpoints(driver: &Driver, class: &str) {
     driver.progress("waiting until the continuous backup has the new groups");
-    let (begun, mut needed_ms) = (env::now(), None);
-    loop {
+    let mut needed_ms = None;
+    let has_groups = async || {
         let ask = |address| driver.post(address, "/backup/continuous/checkpoint", &[], ANSWER_WITHIN);
         let answers = env::join_all(driver.addresses.iter().map(|address| ask(address))).await;
         let all: Vec<Status> =
             answers.into_iter().filter_map(|it| serde_json::from_value(it.ok()?).ok()).collect();
         needed_ms = needed_ms.or(all.iter().map(|status| status.now_ms).max());
         let mut times = all.iter().flat_map(|status| &status.class_times).filter(|it| it.class == class);
-        if needed_ms.is_some() && times.any(|it| needed_ms < it.restorable_ms) {
-            return;
-        } else if driver.wait <= env::since(begun) {
-            let cure = "run `quorate ctl backup checkpoint` once its destination works";
-            return driver.progress(&format!("warning: the continuous backup lacks the new groups; {cure}"));
-        }
-        env::sleep(SHOW_EVERY).await;
+        needed_ms.is_some() && times.any(|it| needed_ms < it.restorable_ms)
+    };
+    if !env::wait_until(driver.wait, SHOW_EVERY, has_groups).await {
+        let cure = "run `quorate ctl backup checkpoint` once its destination works";
+        driver.progress(&format!("warning: the continuous backup lacks the new groups; {cure}"));
     }
 }
 
@@ -345,18 +343,15 @@ impl<'a> Upload<'a> {
                 Err(Failure::new(Kind::CheckFailed, message))
             };
         };
-        let begun = env::now();
-        loop {
+        let is_complete = async || {
             let answer = driver.post(&self.relays[0].address, path, &[], SEND_WITHIN).await?;
-            if answer["complete"] == true && answer["copies"].as_u64() >= Some(needed as u64) {
-                return Ok(());
-            } else if driver.wait <= env::since(begun) {
-                let message = format!(
-                    "a member of the new group {group} has not received the keys; repeat the command"
-                );
-                return Err(Failure::new(Kind::Unhealthy, message));
-            }
-            env::sleep(PAUSE).await;
+            Ok::<_, Failure>(answer["complete"] == true && answer["copies"].as_u64() >= Some(needed as u64))
+        };
+        if !env::poll(driver.wait, PAUSE, is_complete, |answer| !matches!(answer, Ok(false))).await? {
+            let message =
+                format!("a member of the new group {group} has not received the keys; repeat the command");
+            return Err(Failure::new(Kind::Unhealthy, message));
         }
+        Ok(())
     }
 }

@@ -128,12 +128,9 @@ impl Core {
             env::sleep(RETRY_PAUSE).await;
         }
         lack.is_repaired.set(1);
-        let (damage, began) = (&self.directory.as_ref().expect("it has groups").storage().damage, env::now());
-        while env::since(began) < RESTART_DELAY
-            && damage.suspended().values().any(|it| it.is_repaired.get() == 0)
-        {
-            env::sleep(RETRY_PAUSE / 10).await;
-        }
+        let damage = &self.directory.as_ref().expect("it has groups").storage().damage;
+        let are_all_repaired = async || damage.suspended().values().all(|it| it.is_repaired.get() != 0);
+        env::wait_until(RESTART_DELAY, RETRY_PAUSE / 10, are_all_repaired).await;
         let _ = damage.restarts.0.try_send(());
     }
 

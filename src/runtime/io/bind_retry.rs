@@ -1,6 +1,6 @@
 //! Retries binding an address that is about to become free.
 
-use super::clock;
+use super::wait;
 use std::io;
 use std::time::Duration;
 
@@ -11,16 +11,9 @@ const ADDRESS_PAUSE: Duration = Duration::from_millis(10);
 
 /// Tries again while the address is taken: the kernel lets go of a ring's sockets a little after its process has ended, and a node
 /// that is started again at once would meet its own former life.
-pub fn with_retries<T>(mut begin: impl FnMut() -> io::Result<T>) -> io::Result<T> {
-    let until = clock::monotonic().after(ADDRESS_WAIT);
-    loop {
-        match begin() {
-            Err(error) if error.kind() == io::ErrorKind::AddrInUse && clock::monotonic() < until => {
-                std::thread::sleep(ADDRESS_PAUSE);
-            }
-            ended => return ended,
-        }
-    }
+pub fn with_retries<T>(begin: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+    let is_in_use = |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse;
+    wait::poll(ADDRESS_WAIT, ADDRESS_PAUSE, begin, |result| !result.as_ref().is_err_and(is_in_use))
 }
 
 #[cfg(test)]

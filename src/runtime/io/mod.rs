@@ -31,6 +31,7 @@ pub mod scratch;
 pub mod unauthenticated;
 pub(crate) mod uncached;
 pub mod uring;
+pub mod wait;
 
 pub use agent::Agent;
 pub use driver::{Buffer, BufferId, Completion, Driver, Fd, FileId, Op, Outcome, Token};

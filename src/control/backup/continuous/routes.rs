@@ -81,14 +81,12 @@ pub async fn check(context: &Context, request: &Request) -> Response {
     }
     // The volume may be a new one.
     if let Some(shipping) = Shipping::of(&access.directory).filter(|_| is_running) {
-        let (requests, began) = (&shipping.signals.comparisons, env::now());
+        let requests = &shipping.signals.comparisons;
         requests.add();
         if may_create {
             shipping.doubt();
         }
-        while requests.is_pending() && env::since(began) < COMPARISON_WITHIN {
-            env::sleep(POLL_PAUSE).await;
-        }
+        env::wait_until(COMPARISON_WITHIN, POLL_PAUSE, async || !requests.is_pending()).await;
     }
     Response::text(200, "")
 }

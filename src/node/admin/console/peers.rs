@@ -100,9 +100,8 @@ pub(super) async fn summaries(context: &Context, directory: &Directory) -> Sorte
         *state.asked_at.insert(now)
     });
     let has_replied = |peer| state(context).received.get(&peer).is_some_and(|(at, _)| asked_at <= *at);
-    while env::since(asked_at) < WAIT_MAX && !peers.iter().all(has_replied) {
-        env::sleep(POLL_EVERY).await;
-    }
+    let within = WAIT_MAX.saturating_sub(env::since(asked_at));
+    env::wait_until(within, POLL_EVERY, async || peers.iter().all(has_replied)).await;
     let state = state(context);
     let fresh =
         state.received.iter().filter(|(_, (at, _))| asked_at.saturating_duration_since(*at) < AGE_MAX);

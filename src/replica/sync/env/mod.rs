@@ -117,6 +117,29 @@ pub async fn sleep(duration: Duration) {
     }
 }
 
+/// Calls `look` until its result `is_final` or `within` has passed, and returns the last result. It looks at least once, and sleeps for
+/// `pause` between two looks.
+pub async fn poll<T>(
+    within: Duration,
+    pause: Duration,
+    mut look: impl AsyncFnMut() -> T,
+    is_final: impl Fn(&T) -> bool,
+) -> T {
+    let began = now();
+    loop {
+        let result = look().await;
+        if is_final(&result) || within <= since(began) {
+            return result;
+        }
+        sleep(pause).await;
+    }
+}
+
+/// Like [`poll`], for a plain condition. Returns whether it came to hold in time.
+pub async fn wait_until(within: Duration, pause: Duration, holds: impl AsyncFnMut() -> bool) -> bool {
+    poll(within, pause, holds, |has_held| *has_held).await
+}
+
 /// Returns `None`, and drops `work`, if it takes longer than `wait`.
 pub async fn timeout<T>(wait: Duration, work: impl Future<Output = T>) -> Option<T> {
     let (mut work, mut timer) = (pin!(work), pin!(sleep(wait)));

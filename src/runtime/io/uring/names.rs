@@ -94,9 +94,9 @@ mod tests {
     static IS_SILENT: AtomicBool = AtomicBool::new(false);
 
     fn lookup(name: &str) -> io::Result<Vec<SocketAddr>> {
-        while IS_SILENT.load(Ordering::Acquire) {
-            std::thread::sleep(Duration::from_millis(1));
-        }
+        crate::io::wait::until(Duration::MAX, Duration::from_millis(1), || {
+            !IS_SILENT.load(Ordering::Acquire)
+        });
         if name == "nobody:1" {
             Err(io::ErrorKind::NotFound.into())
         } else {

@@ -141,19 +141,16 @@ pub(super) async fn drive(access: &GroupAccess, mut procedure: Procedure) -> Res
 }
 
 pub(super) async fn send(caller: Caller, call: Call, wait: Duration) -> Result<Bytes, Failure> {
-    let until = env::now() + RETRY_FOR;
-    loop {
+    let attempt = async || {
         let (give, take) = once();
         caller.call(call.group, call.batch.clone(), call.is_write, move |result| give.give(result));
-        let failure = match env::timeout(wait, take).await {
-            Some(Some(Ok(replies))) => return Ok(replies.bytes),
-            Some(Some(Err(failure))) => failure,
-            Some(None) => Failure::Draining,
-            None => Failure::Indeterminate,
-        };
-        if until <= env::now() || matches!(failure, Failure::Draining | Failure::Witness) {
-            return Err(failure);
+        match env::timeout(wait, take).await {
+            Some(Some(result)) => result.map(|replies| replies.bytes),
+            Some(None) => Err(Failure::Draining),
+            None => Err(Failure::Indeterminate),
         }
-        env::sleep(RETRY_PAUSE).await;
-    }
+    };
+    let is_final =
+        |result: &Result<_, _>| matches!(result, Ok(_) | Err(Failure::Draining | Failure::Witness));
+    env::poll(RETRY_FOR, RETRY_PAUSE, attempt, is_final).await
 }
