@@ -34,12 +34,13 @@ use quorate_core::base::{NodeId, Origin, SharedCounter};
 use quorate_core::limits::NODES_MAX;
 use quorate_core::wire::current_membership::{CurrentMembership, SharedMembership};
 use quorate_core::wire::hop::{Incoming, LinkEvent, Opened, Outgoing, PeerCounters, SealLink, SealedFrame};
+use quorate_front::Facts;
 use quorate_front::replies::NativeTally;
 use quorate_front::shared::caller::Caller;
 use quorate_replica::agent::NodeAgent;
 use quorate_replica::apply::StoreAgent;
 use quorate_replica::byzantine::Coalition;
-use quorate_replica::groups::status::StoreStatus;
+use quorate_replica::groups::status::{ReplicaStatus, StoreStatus};
 use quorate_replica::groups::{Directory, Group, Replicas};
 use quorate_replica::identity::keys::{Maker, Secrets};
 use quorate_replica::observations::Subscriptions;
@@ -61,7 +62,7 @@ use quorate_runtime::net::handshake::Identity;
 use quorate_runtime::net::rx::{Following, PeerAddress, Rings as RxRings, Rx, Settings as RxSettings};
 use quorate_runtime::net::tx::Tx;
 use quorate_store::Store;
-use rings::Rings;
+use rings::{Rings, SealEnds};
 use spread::Spread;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -182,18 +183,9 @@ pub(crate) fn wire_embedded(
     let (levels, peers) = (continuity.levels.clone(), peer_counters.clone());
     let (open, offload) =
         make_open(ends.open, &peer_counters, &directory, verifies_ahead.then_some(&mut spread));
-    let seal =
-        |(outgoing, links, out)| make_seal(config, config.node.id, outgoing, links, out, &peer_counters);
-    let seal = ends.seal.into_iter().map(seal).collect();
+    let seal = make_seals(config, ends.seal, &peer_counters);
     let tx = Tx::new(SEND_STALL_MAX, ends.tx.0, ends.tx.1, peer_counters);
-    let mut reporter = ReplicaReporter::new(
-        config.node.id,
-        (&status, &store_status),
-        &view.facts,
-        membership.clone(),
-        log_status,
-    );
-    reporter.peers = peers.clone();
+    let reporter = make_reporter(&directory, (&status, &store_status), &view.facts, log_status, &peers);
     let (core, stores) = make_shard(&directory, origin, rest.replicas, offload, &spread);
     let surroundings = Surroundings {
         directory: directory.clone(),
@@ -205,13 +197,8 @@ pub(crate) fn wire_embedded(
         subscriptions: subscriptions(&directory, shard, &peers, doorbells),
     };
     let replica = ReplicaAgent::new(core, ends.replica, observed, status, surroundings);
-    let application = match embedding {
-        Some(embedding) => embedding(directory.clone(), origin, ends.store, &peers),
-        None => {
-            let store = StoreAgent::new(directory.clone(), shard, stores, origin, ends.store, &peers);
-            Application::redis(store, clients)
-        }
-    };
+    let make_application = embedding.unwrap_or_else(|| redis_server(shard, stores, clients));
+    let application = make_application(directory.clone(), origin, ends.store, &peers);
     let rx =
         peer_port.into_iter().fold(rx.checking(continuity), |rx, port| port.give_to(rx, doorbells(Role::Rx)));
     let log = make_log(log, ends.log, directory.clone());
@@ -235,6 +222,31 @@ pub(crate) fn wire_embedded(
         directory,
         caller,
     }
+}
+
+/// Builds the application of a node that is not embedded: the Redis store and the client port.
+fn redis_server(shard: u8, stores: Vec<Store>, clients: Option<[Box<dyn NodeAgent>; 2]>) -> Embedding {
+    Box::new(move |directory, origin, ports, peers| {
+        Application::redis(StoreAgent::new(directory, shard, stores, origin, ports, peers), clients)
+    })
+}
+
+fn make_seals(config: &Resolved, ends: Vec<SealEnds>, peers: &BTreeMap<NodeId, PeerCounters>) -> Vec<Seal> {
+    let make = |(outgoing, links, out)| make_seal(config, config.node.id, outgoing, links, out, peers);
+    ends.into_iter().map(make).collect()
+}
+
+fn make_reporter(
+    directory: &Directory,
+    statuses: (&ReplicaStatus, &StoreStatus),
+    facts: &Facts,
+    log: LogStatus,
+    peers: &BTreeMap<NodeId, PeerCounters>,
+) -> ReplicaReporter {
+    let (me, membership) = (directory.config().node.id, directory.membership().clone());
+    let mut reporter = ReplicaReporter::new(me, statuses, facts, membership, log);
+    reporter.peers = peers.clone();
+    reporter
 }
 
 fn make_log(
