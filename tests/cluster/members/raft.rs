@@ -205,7 +205,7 @@ fn a_cluster_without_an_operator_key_changes_its_members_once_its_level_has_rise
     (1..=2).for_each(|node| cluster.start_node(node));
     cluster.await_election();
     cluster.start_new(4);
-    refused(&cluster, "members replace --id 3 --member @4", "the data is at feature level 1");
+    refused(&cluster, "members replace --id 3 --member @4 --wait 1", "the data is at feature level 1");
     done(&cluster, "feature-level --excuse 3");
     done(&cluster, "members replace --id 3 --member @4");
     cluster.kill(1);
