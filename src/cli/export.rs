@@ -15,6 +15,7 @@ use quorate_control::offline::transactions::OpenTransactions;
 use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_import::report::{NAMES_MAX, Report, show};
 use quorate_replica::value_files::ValueFiles;
+use quorate_resp::coordination::search::LEVEL_3_OPTION;
 use quorate_resp::rdb::{CRC, write};
 use quorate_runtime::fs as durable;
 use quorate_runtime::http::token::Token;
@@ -70,19 +71,37 @@ pub(crate) fn run(args: &ExportArgs, output: Output) -> Result<(), Failure> {
     let line = |argv: &Argv| {
         Vec::from_iter(argv.iter().map(|arg| format!("\"{}\"", arg.escape_ascii()))).join(" ") + "\n"
     };
+    let mut lines = String::new();
+    for argv in &indexes {
+        lines += &line(argv);
+        if let Some(for_redis) = without_level_3_option(argv) {
+            lines += &line(&for_redis);
+            report.notes.push(format!(
+                "The index \"{}\" has the rules of feature level 3, so it has two commands: one for Quorate, and then one for Redis. Each server refuses the other's.",
+                argv[1].escape_ascii()
+            ));
+        }
+    }
     if !indexes.is_empty() {
         let path = PathBuf::from(format!("{}.indexes", args.to.display()));
         report.notes.push(format!("Create the indexes with `redis-cli < {}`.", path.display()));
         let destination = BackupArgs::file(path, args.force);
         let mut partial = destination.create_partial()?;
         partial
-            .write_all(String::from_iter(indexes.iter().map(line)).as_bytes())
+            .write_all(lines.as_bytes())
             .and_then(|()| partial.as_file().sync_all())
             .map_err(unwritable)?;
         destination.publish(partial)?;
     }
     destination.publish(partial)?;
     crate::import::finish(&report, &format!("{}: {}", args.to.display(), count(report.keys, "key")), output)
+}
+
+/// The same `FT.CREATE` without the option that only Quorate has, or `None` if the command lacks it.
+fn without_level_3_option(argv: &Argv) -> Option<Argv> {
+    let [command, name, option, rest @ ..] = &argv[..] else { return None };
+    let has_option = command.eq_ignore_ascii_case(b"FT.CREATE") && option == LEVEL_3_OPTION.as_bytes();
+    has_option.then(|| [command, name].into_iter().chain(rest).cloned().collect())
 }
 
 impl ExportArgs {

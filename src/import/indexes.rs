@@ -4,6 +4,7 @@ use super::live::Live;
 use super::resp_client::Reply;
 use super::target::Target;
 use quorate_control::members::Failure;
+use quorate_resp::coordination::search::{LEVEL_3_OPTION, OLDER_DEFINITION_CURE};
 
 /// The options of an index, and then each field.
 type Clauses<'a> = Vec<Vec<&'a [u8]>>;
@@ -38,7 +39,7 @@ pub fn copy(live: &mut Live, target: &mut Target) -> Result<(), Failure> {
     for name in names(live, target)?.iter().map(Vec::as_slice) {
         let info = live.ask(&[b"FT.INFO", name])?;
         let (wanted, counts) = (clauses(&info), counts(&info));
-        let created = target.ask(0, &command(name, &wanted, &counts))?;
+        let created = create(live, target, command(name, &wanted, &counts))?;
         let copy = target.ask(0, &[b"FT.INFO", name])?;
         copy_aliases(live, target, name)?;
         let reason = match (&info, &created, &copy) {
@@ -63,6 +64,18 @@ pub fn copy(live: &mut Live, target: &mut Target) -> Result<(), Failure> {
         target.problem(reason, format!("index \"{}\"", name.escape_ascii()));
     }
     Ok(())
+}
+
+/// Below feature level 6, the `FT.INFO` of Quorate does not show that an index has the rules of level 3. It must have them if the
+/// current rules refuse its definition.
+fn create(live: &Live, target: &mut Target, mut command: Vec<&[u8]>) -> Result<Reply, Failure> {
+    let reply = target.ask(0, &command)?;
+    let is_older_syntax = matches!(&reply, Reply::Error(text) if text.ends_with(OLDER_DEFINITION_CURE));
+    if !(is_older_syntax && live.at_start.has("quorate_version")) {
+        return Ok(reply);
+    }
+    command.insert(2, LEVEL_3_OPTION.as_bytes());
+    target.ask(0, &command)
 }
 
 fn copy_aliases(live: &mut Live, target: &mut Target, index: &[u8]) -> Result<(), Failure> {

@@ -11,6 +11,14 @@ use std::pin::Pin;
 
 pub const NEEDS_COORDINATOR: &str = "ERR FT.HYBRID and cursors need feature level 4, and do not run in MULTI or ONCE; send the command by itself";
 
+/// Directly after the name in `FT.CREATE`, it gives the index the rules of feature level 3. So a copy of an old index keeps its meaning.
+/// Groups below level 6 refuse it.
+pub const LEVEL_3_OPTION: &str = "LEVEL3";
+
+/// Ends the error for a definition that only the rules of level 3 accept.
+pub const OLDER_DEFINITION_CURE: &str =
+    r#"Remove options that do not apply to their field, and quote unusual names in paths, as in $["a=b"]."#;
+
 /// A future that a coordinator polls.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 

@@ -15,7 +15,7 @@ use super::job::Job;
 use super::partitions::{MARKER, Question, spans_partitions};
 use super::prepare::Planned;
 use super::scan::Pass;
-use super::schema::Schema;
+use super::schema::{Schema, after_level_3_option};
 use super::{Budget, excess, info};
 use crate::commands::channels::Class;
 use crate::commands::reply::Reply;
@@ -32,7 +32,7 @@ use quorate_core::base::level;
 use quorate_resp::Op;
 use quorate_resp::acl::{READ, WRITE};
 use quorate_resp::batch::{self, Args, Frames};
-use quorate_resp::coordination::search::NEEDS_COORDINATOR;
+use quorate_resp::coordination::search::{LEVEL_3_OPTION, NEEDS_COORDINATOR};
 
 /// The definitions are one record, which is hashed and saved in one step. Changing these limits needs a new feature level.
 const INDEXES_MAX: usize = 1024;
@@ -176,13 +176,22 @@ pub(super) fn put_definition(state: &mut State, name: &[u8], definition: &[u8]) 
 /// The words of the commands that have made the indexes and aliases in a table.
 pub(crate) fn creating_commands(table: &crate::table::Table) -> Vec<Vec<Vec<u8>>> {
     let record = table.find(table.place(&definitions_key()), &definitions_key());
-    let commands = record
-        .into_iter()
-        .flat_map(|it| crate::commands::carry::entries(table, it))
-        .flat_map(|it| batch::Reader::new(it.2));
-    commands
-        .map(|it| [it.op.name().as_bytes()].into_iter().chain(it.args()).map(Vec::from).collect())
-        .collect()
+    let definitions = record.into_iter().flat_map(|it| crate::commands::carry::entries(table, it));
+    let words = |definition: &[u8]| {
+        let name = batch::Reader::new(definition).next()?.op.name().as_bytes();
+        Some([name].into_iter().chain(creating_arguments(definition)).map(Vec::from).collect())
+    };
+    definitions.filter_map(|it| words(it.2)).collect()
+}
+
+/// The arguments that make an index or alias with the meaning of a stored one, from level 6 on.
+pub(super) fn creating_arguments(definition: &[u8]) -> Vec<&[u8]> {
+    let mut words = Vec::from_iter(Frames::new(definition).flat_map(|frame| frame.args()));
+    let is_index = Frames::new(definition).any(|frame| frame.opcode == Op::FtCreate as u8);
+    if is_index && flags_of(definition) & FLAG_METERING == 0 {
+        words.insert(1, LEVEL_3_OPTION.as_bytes());
+    }
+    words
 }
 
 /// The definition after `FT.ALTER name [MARKER] (SCHEMA ADD field... | MARKER definition...)`. The latter aligns a partition.
@@ -198,7 +207,13 @@ pub(super) fn altered(state: &State, args: Args<'_>) -> Parsed<Vec<u8>> {
     let new = match &words[..] {
         [_, MARKER, whole @ ..] => [&[name], whole].concat(),
         [_, schema, add, fields @ ..] if is(schema, "SCHEMA") && is(add, "ADD") => {
-            Frames::new(old).flat_map(|it| it.args()).chain(fields.iter().copied()).collect()
+            // Below level 6, the new definition gets the newest rules that accept it.
+            let kept = if level::ATOMICITY <= state.level {
+                creating_arguments(old)
+            } else {
+                Frames::new(old).flat_map(|it| it.args()).collect()
+            };
+            [&kept[..], fields].concat()
         }
         _ => return Err(error("FT.ALTER takes SCHEMA ADD and the new fields")),
     };
@@ -380,7 +395,7 @@ fn check_fences(state: &State, schema: &Schema) -> Outcome {
 fn create(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (mut definition, mut options) = (Vec::new(), args.clone());
     let name = options.next().unwrap_or_default();
-    let (schema, is_charged) = (Schema::parse(options, state.level), level::METERING <= state.level);
+    let (schema, is_charged) = (Schema::parse(options.clone(), state.level), level::METERING <= state.level);
     let compact = if level::CAPACITY <= state.level { FLAG_COMPACT } else { 0 };
     let flags = compact
         | match &schema {
@@ -388,7 +403,9 @@ fn create(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> O
             _ if is_charged => FLAG_CHARGED,
             _ => 0,
         };
-    batch::write(&mut definition, Op::FtCreate, flags, args.clone());
+    // The flags say which rules apply, so an index and its copy store the same bytes.
+    let options = after_level_3_option(options.clone(), state.level).unwrap_or(options);
+    batch::write(&mut definition, Op::FtCreate, flags, [name].into_iter().chain(options));
     admit_definition(state, name, &definition)?;
     let schema = schema?;
     check_index(state, op, &schema.prefixes, READ)?;

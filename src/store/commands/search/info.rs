@@ -9,6 +9,7 @@ use super::schema::{Field, FieldKind, OPTIONS, Schema};
 use crate::commands::reply::Reply;
 use crate::table::Table;
 use quorate_core::base::level;
+use quorate_resp::coordination::search::LEVEL_3_OPTION;
 
 pub(super) fn write(
     reply: &mut Reply<'_>,
@@ -31,7 +32,10 @@ pub(super) fn write(
     );
     text(reply, "index_name", name);
     reply.simple("index_options");
+    // `import` passes these words to `FT.CREATE` in this order.
+    let shows_level_3 = schema.level < level::METERING && level::ATOMICITY <= level;
     let options = OPTIONS.iter().filter(|option| schema.has(option));
+    let options = shows_level_3.then_some(&LEVEL_3_OPTION).into_iter().chain(options);
     reply.array(options.clone().count());
     options.for_each(|option| reply.simple(option));
     write_definition(reply, schema);

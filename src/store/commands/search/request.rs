@@ -113,8 +113,10 @@ impl Request {
         if op == Op::FtAggregate && syntax::accepts_level_3(level) && rest.next() == Some(LEVEL_3_STEPS) {
             return Request::with_level_3_steps(rest, schema, meter);
         }
-        let request =
-            syntax::parse_at(level, |level| Request::parse_by(op, args.clone(), schema, [level; 2], meter))?;
+        let cure = r#"The manual's page on search shows the current form under "Older syntax"."#;
+        let request = syntax::parse_at(level, cure, |level| {
+            Request::parse_by(op, args.clone(), schema, [level; 2], meter)
+        })?;
         let check = |origin: &Origin| match origin {
             Origin::Other(_, Some(path)) if level::ATOMICITY <= level => path.check_unambiguous(),
             _ => Ok(()),

@@ -8,9 +8,9 @@
 //! With `INDEXEMPTY`, an empty text is also found by `""` without a field and by a fuzzy word, and an empty tag by `w'*'`. With
 //! `INDEXMISSING`, a JSON null or an empty array is not missing.
 //!
-//! An index that was created below feature level 4, or whose definition only level 3 accepts, keeps the rules of level 3 for its options,
-//! paths, stems, tags, numbers and vectors. It scores each field by itself, and sorts JSON as if it were `SORTABLE`. It splits words at
-//! line breaks, and finds stop words in any phrase.
+//! An index that was created below feature level 4, at level 5 with a definition that only level 3 accepts, or with the option `LEVEL3`,
+//! keeps the rules of level 3 for its options, paths, stems, tags, numbers and vectors. It scores each field by itself, and sorts JSON
+//! as if it were `SORTABLE`. It splits words at line breaks, and finds stop words in any phrase.
 
 use super::arguments::{Arguments, Parsed, choose, error, parse_count, parse_factor, quoted, unsupported};
 use super::elements::{ELEMENTS, Element};
@@ -23,6 +23,7 @@ use crate::table::record::{Kind, Record};
 use quorate_core::base::{SortedSet, level};
 use quorate_learn::distance::Metric;
 use quorate_resp::batch::Args;
+use quorate_resp::coordination::search::{LEVEL_3_OPTION, OLDER_DEFINITION_CURE};
 use rust_stemmers::Algorithm;
 
 pub(super) const FIELDS_MAX: usize = 1024;
@@ -129,10 +130,19 @@ pub(crate) struct VectorOptions {
     pub ef_runtime: usize,
 }
 
+/// The rest of a definition that begins with [`LEVEL_3_OPTION`]. `args` follow the index's name.
+pub(super) fn after_level_3_option(args: Args<'_>, level: u64) -> Option<Args<'_>> {
+    let mut args = Arguments(args);
+    (level::ATOMICITY <= level && args.take(LEVEL_3_OPTION)).then_some(args.0)
+}
+
 impl Schema {
     /// `args` follow the index's name.
     pub fn parse(args: Args<'_>, level: u64) -> Parsed<Schema> {
-        let schema = syntax::parse_at(level, |grammar| {
+        if let Some(rest) = after_level_3_option(args.clone(), level) {
+            return Schema::parse_by(rest, level::GROUPS, true);
+        }
+        let schema = syntax::parse_at(level, OLDER_DEFINITION_CURE, |grammar| {
             Schema::parse_by(args.clone(), grammar, level::CAPACITY <= level)
         })?;
         if level::ATOMICITY <= level {

@@ -108,7 +108,7 @@ fn a_search_restores_a_missing_or_outdated_definition() {
 }
 
 #[test]
-fn the_syntax_of_level_3_gets_the_replies_of_one_partition() {
+fn an_index_of_level_3_and_older_syntax_get_the_replies_of_one_partition() {
     let (mut twins, prng) = (Twins::new(2), &mut Prng::from_seed(1));
     for key in 0..40 {
         let text = Vec::from_iter((0..=prng.below(5)).map(|_| pick(prng, &WORDS))).join(" ");
@@ -120,23 +120,26 @@ fn the_syntax_of_level_3_gets_the_replies_of_one_partition() {
     }
     let created = twins.ask(
         "FT.CREATE new NOOFFSETS NOFIELDS SCHEMA t TEXT g TAG n NUMERIC; \
-         FT.CREATE old SCHEMA t TEXT CASESENSITIVE g TAG NOSTEM; FT.ALTER old SCHEMA ADD n NUMERIC",
+         FT.CREATE old LEVEL3 SCHEMA t TEXT CASESENSITIVE g TAG NOSTEM; FT.ALTER old SCHEMA ADD n NUMERIC",
     );
     assert_eq!(created, "+OK +OK +OK");
     for index in ["new", "old"] {
-        for (name, rest) in [
-            ("SEARCH", "@t:running WITHSCORES"),
-            ("SEARCH", "\"\\\"tea run\\\"|cof*\" WITHSCORES"),
-            ("SEARCH", "\"tea ~@g:{a\\\\.tea}\" WITHSCORES DIALECT 2"),
-            ("SEARCH", "@g:{a.tea} SORTBY n DESC"),
-            ("AGGREGATE", "@g:{a.tea} ADDSCORES SORTBY 1 @n"),
-            ("AGGREGATE", "* GROUPBY 1 @n APPLY @n*2 AS twice"),
-            ("AGGREGATE", "tea LOAD * SORTBY 1 @absent"),
-            ("AGGREGATE", "* LOAD 1 withcursor"),
+        // Only the new index obeys its options.
+        let is_old = index == "old";
+        for (name, rest, is_accepted) in [
+            ("SEARCH", "@t:running WITHSCORES", is_old),
+            ("SEARCH", "\"\\\"tea run\\\"|cof*\" WITHSCORES", is_old),
+            ("SEARCH", "\"tea ~@g:{a\\\\.tea}\" WITHSCORES DIALECT 2", true),
+            ("SEARCH", "@g:{a.tea} SORTBY n DESC", false),
+            ("AGGREGATE", "@g:{a.tea} ADDSCORES SORTBY 1 @n", false),
+            ("AGGREGATE", "* GROUPBY 1 @n APPLY @n*2 AS twice", false),
+            ("AGGREGATE", "tea LOAD * SORTBY 1 @absent", false),
+            ("AGGREGATE", "* LOAD 1 withcursor", true),
         ] {
             let command = format!("FT.{name} {index} {rest}");
             let reply = twins.ask(&command);
-            assert!(reply.starts_with('*') && !reply.starts_with("*1 "), "{command}: {reply}");
+            let has_results = reply.starts_with('*') && !reply.starts_with("*1 ");
+            assert!(if is_accepted { has_results } else { reply.starts_with("-ERR") }, "{command}: {reply}");
             assert_eq!(twins.ask(&format!("MULTI; {command}; EXEC")), format!("+OK +QUEUED *1 {reply}"));
         }
         assert!(twins.ask(&format!("FT.AGGREGATE {index} * APPLY @g*2")).contains("is not a number"));

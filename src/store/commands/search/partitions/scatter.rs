@@ -13,7 +13,7 @@ use crate::commands::search::aggregate::ROWS_MAX;
 use crate::commands::search::alias_target;
 use crate::commands::search::arguments::error;
 use crate::commands::search::commands::unknown_index;
-use crate::commands::search::commands::{EXISTS, INTERNAL_ERROR, schema_of};
+use crate::commands::search::commands::{EXISTS, INTERNAL_ERROR, creating_arguments, schema_of};
 use crate::commands::search::containment::contain;
 use crate::commands::search::request::LEVEL_3_STEPS;
 use crate::error::CommandError;
@@ -26,7 +26,7 @@ use quorate_resp::batch::Reader;
 use quorate_resp::batch::{Command, FLAGS_CONNECTION, Frames, encode};
 use quorate_resp::coordination::frame;
 use quorate_resp::coordination::search::{Access, Partitions, Pending};
-use quorate_resp::coordination::search::{is_scattered, needs_coordinator};
+use quorate_resp::coordination::search::{LEVEL_3_OPTION, is_scattered, needs_coordinator};
 use quorate_resp::reply::{Version, Writer};
 use quorate_resp::{Op, read};
 use std::collections::VecDeque;
@@ -80,14 +80,34 @@ fn split(result: Result<Bytes, Failure>) -> Result<(Bytes, Bytes), Stop> {
     Ok((reply.slice_ref(definition), reply.slice_ref(read::bulk(rest).unwrap_or(rest))))
 }
 
-/// The flags of a definition tell only when it was stored.
+/// Definitions are compared without their flags, which differ between partitions that stored them at different levels.
 fn arguments(definition: &[u8]) -> Vec<&[u8]> {
     Frames::new(definition).flat_map(|frame| frame.args()).collect()
 }
 
-/// The command that replaces a partition's definition with the one of these arguments.
-fn replacement(arguments: &[&[u8]]) -> Vec<u8> {
-    encode(Op::FtAlter, &[&[arguments[0], MARKER, MARKER], &arguments[1..]].concat())
+/// A partition that is to get a definition.
+#[derive(Clone, Copy)]
+struct Recipient {
+    group: GroupId,
+    /// It has another definition of that name. Dropping that index would drop its aliases.
+    has_index: bool,
+}
+
+impl Recipient {
+    fn command(self, arguments: &[&[u8]]) -> (GroupId, Vec<u8>) {
+        let command = if self.has_index {
+            encode(Op::FtAlter, &[&[arguments[0], MARKER, MARKER], &arguments[1..]].concat())
+        } else {
+            encode(Op::FtCreate, arguments)
+        };
+        (self.group, command)
+    }
+}
+
+/// Whether a group below level 6 has refused [`LEVEL_3_OPTION`].
+fn lacks_level_3_option(result: &Result<Bytes, Failure>) -> bool {
+    let refusal = format!("-ERR the option '{LEVEL_3_OPTION}' is not supported");
+    result.as_ref().is_ok_and(|reply| reply.starts_with(refusal.as_bytes()))
 }
 
 pub(super) struct Scatter<'a> {
@@ -211,6 +231,25 @@ impl Scatter<'_> {
         succeeded(self.send(vec![(self.groups[0], command)], access).await?.remove(0))
     }
 
+    /// Gives partitions a stored definition with its rules, and returns their results. Below level 6 its arguments alone decide the rules.
+    async fn define(
+        &mut self,
+        recipients: &[Recipient],
+        definition: &[u8],
+    ) -> Result<Vec<Result<Bytes, Failure>>, Stop> {
+        let round = recipients.iter().map(|it| it.command(&creating_arguments(definition))).collect();
+        let (mut results, mut repeated) = (Vec::new(), Vec::new());
+        for (recipient, result) in recipients.iter().zip(self.send(round, Access::Write).await?) {
+            if lacks_level_3_option(&result) {
+                repeated.push(recipient.command(&arguments(definition)));
+            } else {
+                results.push(result);
+            }
+        }
+        results.extend(self.send(repeated, Access::Write).await?);
+        Ok(results)
+    }
+
     /// Gives the other partitions the home's definition, or none if it has none. Returns whether any had to change.
     async fn align(&mut self) -> Result<bool, Stop> {
         let probe = encode(Op::FtSearch, &[&self.name[..], MARKER, &[Question::Definition as u8]]);
@@ -222,19 +261,16 @@ impl Scatter<'_> {
         let (mut drops, mut creations, mut outcome) = (Vec::new(), Vec::new(), Ok(()));
         for (group, reply) in self.groups[1..].iter().zip(replies) {
             match split(reply) {
-                Ok((found, _)) if arguments(&found) != wanted => match wanted.is_empty() {
-                    true => drops.push((*group, encode(Op::FtDropindex, &[&self.name]))),
-                    false if found.is_empty() => creations.push((*group, encode(Op::FtCreate, &wanted))),
-                    // Dropping the index would drop its aliases.
-                    false => creations.push((*group, replacement(&wanted))),
-                },
+                Ok((found, _)) if arguments(&found) == wanted => {}
+                Ok(_) if wanted.is_empty() => drops.push((*group, encode(Op::FtDropindex, &[&self.name]))),
+                Ok((found, _)) => creations.push(Recipient { group: *group, has_index: !found.is_empty() }),
                 Err(stop) if !wanted.is_empty() => outcome = Err(stop),
                 _ => {}
             }
         }
         let has_changed = !drops.is_empty() || !creations.is_empty();
         self.send(drops, Access::Write).await?;
-        for result in self.send(creations, Access::Write).await? {
+        for result in self.define(&creations, &self.definition.clone()).await? {
             match succeeded(result) {
                 Err(Stop::Reply(error)) if error.trim_ascii_end().ends_with(EXISTS.as_bytes()) => {}
                 // The outcome of the client's command is not in doubt.
@@ -290,8 +326,10 @@ impl Scatter<'_> {
         let (Err(Stop::Reply(refusal)), false) = (self.align().await, old.is_empty()) else {
             return Ok(altered);
         };
-        self.send_home(replacement(&arguments(&old)), Access::Write)
+        let home = Recipient { group: self.groups[0], has_index: true };
+        self.define(&[home], &old)
             .await
+            .and_then(|mut results| succeeded(results.remove(0)))
             .map_err(|_| Stop::Failed(Failure::Indeterminate))?;
         _ = self.align().await;
         Ok(refusal)
@@ -317,6 +355,7 @@ impl Scatter<'_> {
                 .into());
         }
         let matches = self.matches().await?;
+        // Only partitions at level 5 accept the second attempt, and the coordinator does not know their level.
         let may_retry = self.command().op == Op::FtAggregate
             && !matches.request.query.is_legacy()
             && matches.total <= ROWS_MAX;

@@ -1,12 +1,14 @@
-//! Level 5 answers what level 4 accepts as level 4 does, and what only level 3 accepts as level 3 does.
+//! Level 5 answers what level 4 accepts as level 4 does, and what only level 3 accepts as level 3 does. Level 6 refuses the latter.
 
 use super::{ask, run_all, store_at};
+use crate::commands::search::creating_commands;
 use crate::tests::support::call;
 use crate::tests::transactions::snapshot;
 use crate::transcript::argv;
 use crate::{Store, id_of};
-use quorate_core::base::level::{CAPACITY, GROUPS, METERING};
+use quorate_core::base::level::{ATOMICITY, CAPACITY, GROUPS, METERING};
 use quorate_core::base::{Prng, Stamp};
+use quorate_resp::coordination::search::OLDER_DEFINITION_CURE;
 
 /// Both levels index these documents alike.
 const DATA: &[&str] = &[
@@ -92,6 +94,54 @@ fn generated_searches_get_the_reply_of_level_4_or_else_of_level_3() {
         }
     }
     assert!(2000 < kept && 2000 < repaired, "{kept} {repaired}");
+}
+
+#[test]
+fn level_6_gives_the_reply_of_level_4_and_a_cure_for_older_syntax() {
+    let [mut four, mut six] = [METERING, ATOMICITY].map(|level| run_all(store_at(level), DATA));
+    let (prng, mut cured) = (&mut Prng::from_seed(7), 0);
+    for _ in 0..1000 {
+        let command = generated(prng);
+        let [four, six] = [&mut four, &mut six].map(|store| call(store, Stamp(0), 0, &command));
+        let has_cure = four.starts_with('-') && six.starts_with(&four) && six.contains("Older syntax");
+        assert!(six == four || has_cure, "{}: {six}", command.join(&b' ').escape_ascii());
+        cured += usize::from(has_cure);
+    }
+    assert!(100 < cured, "{cured}");
+    let reply = ask(&mut six, "FT.AGGREGATE h * LOAD * SORTBY 1 @typo");
+    assert!(reply.starts_with("-ERR Property 'typo' is in no matching document"), "{reply}");
+}
+
+#[test]
+fn an_index_of_level_3_keeps_its_rules_when_level_6_alters_or_recreates_it() {
+    const DOCUMENT: &str = r#"HSET a t "dog\x0acat" g x"#;
+    let observe =
+        |store: &mut Store| ["FT.INFO i", "FT.SEARCH i cat WITHSCORES"].map(|line| ask(store, line));
+    for (level, fields) in [(GROUPS, "t TEXT"), (CAPACITY, "t TEXT CASESENSITIVE")] {
+        let create = format!("FT.CREATE i SCHEMA {fields}");
+        let old = &mut reopened(&mut run_all(store_at(level), &[DOCUMENT, &create]), ATOMICITY);
+        assert_eq!(ask(old, "FT.ALTER i SCHEMA ADD g TAG"), "+OK");
+        let expected = observe(old);
+        assert!(expected[0].contains("LEVEL3") && expected[1].starts_with("[:1"), "{expected:?}");
+
+        let copy = &mut run_all(store_at(ATOMICITY), &[DOCUMENT]);
+        let commands = creating_commands(&super::keyspace(old).state.table);
+        assert_eq!(call(copy, Stamp(0), 0, &commands[0]), "+OK");
+        assert_eq!(observe(copy), expected);
+        assert_eq!(observe(&mut reopened(copy, ATOMICITY)), expected);
+        assert_eq!(creating_commands(&super::keyspace(copy).state.table), commands);
+    }
+}
+
+#[test]
+fn only_level_6_needs_and_knows_the_option_for_the_rules_of_level_3() {
+    let (plain, marked) =
+        ("FT.CREATE i SCHEMA t TEXT CASESENSITIVE", "FT.CREATE i level3 SCHEMA t TEXT CASESENSITIVE");
+    let [five, six] = &mut [CAPACITY, ATOMICITY].map(store_at);
+    assert!(ask(five, marked).starts_with("-ERR the option 'level3' is not supported"));
+    assert!(ask(six, plain).ends_with(OLDER_DEFINITION_CURE));
+    assert_eq!([ask(five, plain), ask(six, marked)], ["+OK", "+OK"]);
+    assert!(!ask(five, "FT.INFO i").contains("LEVEL3"));
 }
 
 #[test]

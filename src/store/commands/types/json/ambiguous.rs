@@ -1,9 +1,8 @@
 //! [`AmbiguousName`]: tells an unquoted name in a filter from a condition with an unknown operator.
 //!
-//! A name may contain spaces and signs, so `@.id not in [1,2]` and `@.id%2==0` parse like `@.first name` and `@.sha-256=="x"`. Programs
-//! rely on the latter, so the document decides. Changing these rules needs a new feature level.
+//! A name may contain signs, so `@.id%2==0` parses like `@.sha-256=="x"`. Programs rely on the latter, so the document decides.
+//! Changing these rules needs a new feature level.
 
-use super::level3::has_operator;
 use super::value::Json;
 use crate::error::CommandError;
 
@@ -12,37 +11,27 @@ pub(super) struct AmbiguousName {
     name: String,
     /// The lengths of the names that would be left if the rest were an operator with its operand.
     ends: Vec<usize>,
-    /// It is in an operand of a comparison. Otherwise the filter tests whether it exists.
-    pub is_compared: bool,
-}
-
-fn starts_with_digit(text: &str) -> bool {
-    text.starts_with(|c: char| c.is_ascii_digit())
 }
 
 impl AmbiguousName {
     /// `None` if it can only be a name.
     pub fn new(name: &str) -> Option<AmbiguousName> {
         let begins_operator = |(at, c): &(usize, char)| {
-            0 < *at && (c.is_whitespace() || "+-/%^".contains(*c) && starts_with_digit(&name[at + 1..]))
+            0 < *at && "+-/%^".contains(*c) && name[at + 1..].starts_with(|c: char| c.is_ascii_digit())
         };
         let ends = Vec::from_iter(name.char_indices().filter(begins_operator).map(|(at, _)| at));
-        (!ends.is_empty()).then(|| AmbiguousName { name: name.into(), ends, is_compared: false })
+        (!ends.is_empty()).then(|| AmbiguousName { name: name.into(), ends })
     }
 
-    /// A guess without a document.
+    /// A guess without a document. A hyphen is common in names, and the other signs are not.
     pub fn looks_like_condition(&self) -> bool {
-        let ends_with_number =
-            self.name.rsplit_once(char::is_whitespace).is_some_and(|it| starts_with_digit(it.1));
-        let has_arithmetic = self.ends.iter().any(|at| self.name[*at..].starts_with(['+', '/', '%', '^']));
-        ends_with_number || has_arithmetic || !self.is_compared && self.name.contains(char::is_whitespace)
+        self.ends.iter().any(|at| self.name[*at..].starts_with(['+', '/', '%', '^']))
     }
 
-    /// Refuses it if no member of the document has this name, and either one has its beginning or it contains a common operator.
-    /// Returns the number of visits.
+    /// Refuses it if no member of the document has this name, but one has its beginning. Returns the number of visits.
     pub fn check_in(&self, root: &Json) -> Result<usize, CommandError> {
         let (mut open, mut visits) = (vec![root], 0);
-        let mut is_condition = !self.is_compared && has_operator(&self.name);
+        let mut is_condition = false;
         while let Some(value) = open.pop() {
             if let Json::Object(members) = value {
                 for (name, _) in members.iter().filter(|(name, _)| self.name.starts_with(name)) {

@@ -99,7 +99,7 @@ fn misread_in(filter: &Filter, is_negated: bool) -> Option<&str> {
     }
 }
 
-pub(super) fn has_operator(name: &str) -> bool {
+fn has_operator(name: &str) -> bool {
     const OF_OTHER_LANGUAGES: &str = "and or not is eq ne lt le gt ge like between contains includes exists";
     name.to_ascii_lowercase().split_whitespace().skip(1).any(|word| {
         parser::word_operator(word).is_some() || OF_OTHER_LANGUAGES.split(' ').any(|other| other == word)

@@ -1,4 +1,4 @@
-//! Level 5 answers what level 4 accepts as level 4 does, and the rest of level 3's syntax as level 3 does.
+//! Level 5 answers what level 4 accepts as level 4 does, and the rest of level 3's syntax as level 3 does. Level 6 refuses the latter.
 
 use super::Path;
 use super::tests::{DOCUMENT, ask, damaged_path, random_path, store_at, text_of};
@@ -14,6 +14,7 @@ fn generated_commands_get_the_result_of_level_4_or_else_of_level_3() {
     let (commands, odd) = (Vec::from_iter(COMMANDS.split(';')), Vec::from_iter(ODD_PATHS.split(';')));
     let document = DOCUMENT.replace(r#""c":"#, r#""a=b":[1],"c~":2,"d":{"a b":1},"c":"#);
     let (prng, mut stores) = (&mut Prng::from_seed(3), LEVELS.map(|level| store_at(level, &document)));
+    let newest = &mut store_at(level::ATOMICITY, &document);
     let (mut kept, mut repaired) = (0, 0);
     for round in 0..12_000 {
         let path = match round % 8 {
@@ -43,6 +44,13 @@ fn generated_commands_get_the_result_of_level_4_or_else_of_level_3() {
             assert!(is_refused || five == three, "{argv:?}: {five:?} {three:?}");
             repaired += usize::from(!is_refused);
         }
+        ask(newest, &["JSON.SET", "d", "$", &document]);
+        let six = (ask(newest, &argv), text_of(newest));
+        let are_both_refused = six.0.starts_with('-') && four.0.starts_with('-') && six.1 == four.1;
+        assert!(
+            six == four || are_both_refused || six.0.contains("supported condition"),
+            "{argv:?}: {six:?}"
+        );
         assert!(!five.0.starts_with('-') || five.1 == document.replace('\\', ""), "{argv:?}");
     }
     assert!(1000 < kept && 500 < repaired, "{kept} {repaired}");
@@ -92,19 +100,29 @@ fn level_6_refuses_an_unknown_operator_and_accepts_a_name_that_looks_like_one() 
             {
                 let line = format!("JSON.{command}");
                 let argv = Vec::from_iter(line.split(' ').map(|word| if word == "P" { path } else { word }));
-                assert!(ask(store, &argv).contains("is not a supported condition"), "{argv:?}");
+                let reply = ask(store, &argv);
+                assert!(
+                    reply.starts_with("-ERR invalid JSON path") && reply.contains("name"),
+                    "{argv:?}: {reply}"
+                );
             }
         }
     }
     assert_eq!(text_of(store), document);
-    for (condition, ids) in
-        [("@.shirt size==2", "[1]"), ("@.logged in", "[3]"), ("@.sha-256", "[1]"), ("@.last name=='a'", "[]")]
-    {
+    for (condition, ids) in [
+        ("@['shirt size']==2", "[1]"),
+        ("@['logged in']", "[3]"),
+        ("@.sha-256", "[1]"),
+        ("@.md-5=='a'", "[]"),
+    ] {
         assert_eq!(ask(store, &["JSON.GET", "d", &format!("$[?{condition}].id")]), format!(r#""{ids}""#));
+    }
+    for older in ["$[?@.shirt size==2].id", "$[0].a=b"] {
+        assert!(ask(store, &["JSON.GET", "d", older]).contains("Quote each name"), "{older}");
     }
     let create =
         |store: &mut _, path| ask(store, &["FT.CREATE", "i", "ON", "JSON", "SCHEMA", path, "NUMERIC"]);
-    let (unknown, known) = ("$[?@.id not in [1]].id", "$[?@.shirt size==2].id");
+    let (unknown, known) = ("$[?@.id%2==1].id", "$[?@.sha-256=='x'].id");
     assert!(create(store, unknown).contains("is not a supported condition"));
     assert_eq!(create(store, known), "+OK");
     for (command, option) in [("FT.SEARCH", "RETURN"), ("FT.AGGREGATE", "LOAD")] {

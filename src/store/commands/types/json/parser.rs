@@ -202,7 +202,6 @@ impl<'t> Parser<'t> {
             // Parentheses keep a node of their own, because they count as a visit.
             return Ok(negated_if(is_negated, Filter::All(vec![self.until(")", Self::filter)?])));
         }
-        let earlier_names = self.ambiguous.len();
         let left = self.operand()?;
         let Some((operator, negates)) = self.operator()? else {
             self.require_at_level_3(!self.has_space_after_dot && !matches!(left, Operand::Literal(_)))?;
@@ -210,7 +209,6 @@ impl<'t> Parser<'t> {
             return Ok(negated_if(is_negated != is_false, Filter::Exists(left)));
         };
         let right = self.operand()?;
-        self.ambiguous[earlier_names..].iter_mut().for_each(|name| name.is_compared = true);
         let is_single = |operand: &Operand| !matches!(operand, Operand::Query { is_static: false, .. });
         self.require_at_level_3(!is_negated && is_single(&left) && is_single(&right))?;
         Ok(negated_if(is_negated != negates, Filter::Compare(left, operator, right)))

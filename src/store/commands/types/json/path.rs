@@ -84,11 +84,13 @@ pub(super) enum Operator {
     Empty,
 }
 
+const QUOTE_NAME: &str = r#"Quote each name with spaces or punctuation, as in @["first name"]."#;
+
 impl Path {
     /// A path of a JSON command, with its meaning at this feature level. `$a` is a legacy path to the member `$a`.
     pub fn parse(text: &[u8], level: u64) -> Result<Path, CommandError> {
         let is_legacy = !matches!(text, [b'$'] | [b'$', b'.' | b'[', ..]);
-        let mut path = syntax::parse_at(level, |level| Path::new(text, level, is_legacy))?;
+        let mut path = syntax::parse_at(level, QUOTE_NAME, |level| Path::new(text, level, is_legacy))?;
         if level < level::ATOMICITY {
             path.ambiguous.clear();
         }
