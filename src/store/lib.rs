@@ -18,6 +18,7 @@ mod tests;
 mod transcript;
 pub mod values;
 
+pub use commands::execute::catalog::FaultModel;
 pub use commands::resize::backup::{BackupSource, Contents, RestoreOrder};
 pub use commands::resize::source::{CopyOrder, CopyStep};
 pub use commands::resize::target::probe as import_probe;
@@ -25,7 +26,6 @@ pub use commands::search::background::{GraphWork, IndexHold};
 pub use commands::search::containment::is_panic_contained;
 pub use commands::search::saved::{IndexId, IndexImage, SavedIndex};
 pub use commands::search::{BatchKind, Prepared, scatter};
-pub use commands::system::catalog::FaultModel;
 pub use error::CommandError;
 pub use error::Damage;
 pub use keyspace::Keyspace;

@@ -293,3 +293,14 @@ impl<'a> Reply<'a> {
         }
     }
 }
+
+/// Replies with an error.
+pub(crate) fn refuse(replies: &mut Replies, error: &CommandError) {
+    write_error(replies, error);
+    replies.ends.push(replies.bytes.len() as u32);
+}
+
+/// An error has the same bytes in RESP2 and RESP3.
+pub(crate) fn write_error(replies: &mut Replies, error: &CommandError) {
+    Writer::new(&mut replies.bytes, Version::Resp2).error(&error.to_string());
+}

@@ -3,8 +3,8 @@
 //! A purge is an entry, so all replicas remove the same. Each replica follows that with [`CompactionBlockers`] of its own.
 
 use super::Keyspace;
-use crate::commands::channels::waiters;
 use crate::commands::scripts;
+use crate::commands::system::channels::waiters;
 use crate::commands::system::deferred;
 use crate::commands::system::named::records;
 use crate::commands::types::blob::collect;

@@ -2,7 +2,7 @@
 
 use super::Keyspace;
 use crate::commands::types::blob::{self, Builder, collect};
-use crate::commands::upload;
+use crate::commands::types::upload;
 use crate::table::model::Model;
 use quorate_core::base::{Origin, Stamp};
 use quorate_resp::blob::Window;

@@ -14,15 +14,13 @@ use super::error::CommandError;
 use super::routing::Routing;
 use super::table::{HashKey, Table};
 use crate::FaultModel;
-use crate::commands::channels::Events;
-use crate::commands::eviction;
-use crate::commands::execute::{execute, execute_plain_set, refuse};
-use crate::commands::reply::Reserve;
-use crate::commands::scripts::Share;
+use crate::commands::execute::catalog::{Authority, Internal};
+use crate::commands::execute::{eviction, execute, execute_plain_set};
+use crate::commands::reply::{Reserve, refuse};
 use crate::commands::search;
 use crate::commands::state::State;
-use crate::commands::system::catalog::{self, Authority, Internal};
-use crate::commands::system::quota::UNLIMITED;
+use crate::commands::state::quota::UNLIMITED;
+use crate::commands::state::share::Share;
 use crate::commands::system::{acl, audit};
 use crate::commands::types::blob::collect;
 use crate::commands::types::hashes::deadlines as fields;
@@ -47,6 +45,7 @@ use quorate_core::wire::hop::SnapshotId;
 use quorate_resp::Op;
 use quorate_resp::batch::{Command, Frames};
 use quorate_resp::coordination::Id;
+use quorate_resp::events::Events;
 use std::sync::Arc;
 
 /// Expired keys that an entry frees, in addition to as many as its commands can create. The rest stay invisible until later entries.
@@ -158,7 +157,7 @@ impl Keyspace {
         {
             return;
         }
-        if let Some(frame) = catalog::only_in(batch, self.state.level) {
+        if let Some(frame) = crate::routing::only_in(batch, self.state.level) {
             let in_force =
                 |first: Authority| Authority { operator: self.operator.or(first.operator), ..first };
             let (group, authority) = (self.options.group, self.authority.map(in_force));
@@ -181,7 +180,13 @@ impl Keyspace {
         while let Some(command) = self.next_command(&mut commands, true, replies.as_deref_mut()) {
             if command.op == Op::Scope {
                 let next = self.next_command(&mut commands, true, replies.as_deref_mut());
-                acl::scope::run(&mut self.state, (&command, next), Some(batch), replies.as_deref_mut());
+                acl::scope::run(
+                    &mut self.state,
+                    (&command, next),
+                    Some(batch),
+                    replies.as_deref_mut(),
+                    execute,
+                );
             } else if !execute_plain_set(&mut self.state, &command, commands.slot(), replies.as_deref_mut())
                 && (replies.is_some() || !command.op.is_read())
             {
@@ -216,7 +221,7 @@ impl Keyspace {
         if self.state.crdt.is_some() && crdt::apply_internal(&mut self.state, batch, false, Some(replies)) {
             return;
         }
-        if let Some(frame) = catalog::only_in(batch, level) {
+        if let Some(frame) = crate::routing::only_in(batch, level) {
             let command =
                 Internal { frame, group: self.options.group, authority: self.authority, may_write: false };
             return command.execute(&mut self.state, Some(replies));
@@ -233,7 +238,7 @@ impl Keyspace {
         while let Some(command) = self.next_command(&mut reads, false, Some(replies)) {
             if command.op == Op::Scope {
                 let next = self.next_command(&mut reads, false, Some(replies));
-                acl::scope::run(&mut self.state, (&command, next), None, Some(replies));
+                acl::scope::run(&mut self.state, (&command, next), None, Some(replies), execute);
             } else if command.op.is_read() {
                 execute(&mut self.state, &command, Some(replies));
             } else {

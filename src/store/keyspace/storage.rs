@@ -1,7 +1,8 @@
 //! What a host needs to keep a keyspace's long values on disk: prefetching, eviction and checkpoints.
 
 use super::Keyspace;
-use crate::commands::prefetch::Plan;
+use crate::commands::resize::target;
+use crate::commands::types::prefetch::Plan;
 use crate::routing::IMPORT;
 use crate::snapshot::export::{ExportStep, header};
 use crate::table::Table;
@@ -104,7 +105,7 @@ impl Keyspace {
         let mut plan = Plan::new(&self.state.table, reads);
         match batch.first() {
             Some(&OPCODE) => self.commands_of(batch, |commands| plan.add_batch(commands, true)),
-            Some(&IMPORT) => plan.add_piece(batch),
+            Some(&IMPORT) => target::prefetch(&mut plan, &self.state.table, batch),
             _ => plan.add_batch(batch, runs_reads),
         }
         let (hits, is_simple, readiness) = (plan.hits, plan.is_simple, reads.readiness());

@@ -1,7 +1,7 @@
 //! The keyspace's part in creating and dropping groups.
 //!
 //! - `Routing` is the replicated state: a group's fences, and in group 1 the catalog.
-//! - `commands::system::catalog` changes and reads it. These commands have no name, so Redis clients cannot send them.
+//! - `commands::execute::catalog` changes and reads it. These commands have no name, so Redis clients cannot send them.
 //! - [`Procedure`] sends them, to carry out a `quorate_catalog::change::Change`.
 
 pub(crate) mod procedure;
@@ -14,7 +14,8 @@ use crate::error::CommandError;
 use bytes::BufMut;
 use quorate_catalog::policy::Writers;
 use quorate_catalog::{CATALOG_BYTES_MAX, Catalog, Class};
-use quorate_resp::batch::Command;
+use quorate_core::base::level;
+use quorate_resp::batch::{Command, Frame};
 use quorate_resp::command::keys;
 use quorate_resp::coordination::{FROZEN, KEYS_MOVED};
 use std::sync::Arc;
@@ -154,3 +155,19 @@ pub(crate) const FIND: u8 = 243;
 pub(crate) const MEASURE: u8 = 248;
 
 pub(crate) const CONFLICT: &str = "CONFLICT";
+
+/// The internal command that is the whole of `batch`, if the feature level allows it.
+#[inline]
+pub(crate) fn only_in(batch: &[u8], level: u64) -> Option<Frame<'_>> {
+    let level_min = match *batch.first()? {
+        IMPORT => level::METERING,
+        GET..=FIND => level::GROUPS,
+        MEASURE => level::CAPACITY,
+        _ => return None,
+    };
+    if level < level_min {
+        return None;
+    }
+    let mut frames = quorate_resp::batch::Frames::new(batch);
+    frames.next().filter(|_| frames.is_clean())
+}

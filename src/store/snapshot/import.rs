@@ -8,7 +8,7 @@ use super::export::{self, ExportStep};
 use super::inspect::Counter;
 use super::load::{Parser, Sink};
 use crate::Options;
-use crate::commands::dump::{Paged, Part};
+use crate::commands::execute::dump::{Paged, Part};
 use crate::commands::resize::backup::{BackupSource, Contents, RestoreOrder};
 use crate::error::Damage;
 use crate::routing::Routing;
@@ -188,7 +188,7 @@ impl Imported {
     }
     fn redis_value(&self, record: &Record) -> RedisKey {
         let record = self.table.load(record);
-        let value = crate::commands::dump::encode(&self.table, record, self.stamp, usize::MAX);
+        let value = crate::commands::execute::dump::encode(&self.table, record, self.stamp, usize::MAX);
         (redis_key(record), record.type_name(), value.ok())
     }
 

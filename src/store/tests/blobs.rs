@@ -2,7 +2,7 @@
 
 use super::support::{OPTIONS, apply_batch, entry_after, store_at, tick};
 use super::transactions::{restore, snapshot};
-use crate::commands::upload::LEASE_MS;
+use crate::commands::types::upload::LEASE_MS;
 use crate::snapshot::inspect;
 use crate::{Replies, Store};
 use quorate_core::base::hex::to_hex;

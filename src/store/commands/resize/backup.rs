@@ -5,9 +5,9 @@
 
 use super::source::{self, CopyOrder, CopyStep};
 use super::target;
-use crate::commands::carry;
 use crate::commands::state::State;
 use crate::commands::types::blob::Value;
+use crate::commands::types::carry;
 use crate::commands::types::crdt::NAME_BYTES_MAX;
 use crate::routing::Routing;
 use crate::table::collection::Type;

@@ -2,12 +2,13 @@
 
 use super::outbox::Outbox;
 use super::{DELETE, END, INDEX, MERGE, overlapping};
-use crate::commands::carry::{self, SPLICE, STAGED};
-use crate::commands::scripts::{self, Share};
 use crate::commands::search;
 use crate::commands::state::State;
+use crate::commands::state::scripts::cache_key;
+use crate::commands::state::share::Share;
 use crate::commands::system::deferred::inherited;
 use crate::commands::types::blob::Value;
+use crate::commands::types::carry::{self, SPLICE, STAGED};
 use crate::table::collection::{Key, Reader};
 use crate::table::hidden::{is_hidden, is_named};
 use crate::table::journal::{Journal, Prefix};
@@ -194,7 +195,7 @@ impl Source {
         if state.routing.is_frozen() && (journal.dirty.is_empty() || canary::on(Canary::ResizeSkipsLastRound))
         {
             // Scripts go last, so that `SCRIPT FLUSH` needs no operation.
-            find(state, &scripts::cache_key()).into_iter().for_each(|scripts| self.send_to_all(scripts));
+            find(state, &cache_key()).into_iter().for_each(|scripts| self.send_to_all(scripts));
             for [key, name, value] in inherited::legacy(state) {
                 self.outboxes
                     .iter_mut()

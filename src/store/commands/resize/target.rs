@@ -12,7 +12,9 @@ use crate::commands::system::acl::author;
 use crate::commands::system::deferred::inherited;
 use crate::commands::system::named::records;
 use crate::commands::types::blob::{self, CHUNK_BYTES, collect};
-use crate::commands::{carry, scripts, search};
+use crate::commands::types::carry;
+use crate::commands::types::prefetch::Plan;
+use crate::commands::{scripts, search};
 use crate::error::CommandError;
 use crate::routing::IMPORT;
 use crate::routing::procedure::batch;
@@ -165,8 +167,15 @@ fn upload_key(source: &[u8]) -> Vec<u8> {
     [&chunks::PREFIX[..], &[chunks::UPLOAD], source].concat()
 }
 
+/// Foresees what importing a piece reads.
+pub(crate) fn prefetch(plan: &mut Plan<'_>, table: &Table, piece: &[u8]) {
+    let mut args = Frames::new(piece).take(1).flat_map(|frame| frame.args());
+    let (header, operations) = args.next().zip(args.next()).unwrap_or_default();
+    plan.add_piece(operations, joined_parts(table, header, operations).unwrap_or_default());
+}
+
 /// The chunks of earlier pieces that a piece may read.
-pub(crate) fn joined_parts(table: &Table, header: &[u8], body: &[u8]) -> Option<Vec<Part>> {
+fn joined_parts(table: &Table, header: &[u8], body: &[u8]) -> Option<Vec<Part>> {
     let count = Frames::new(body).find(|it| it.opcode == JOIN)?.args().next()?.try_get_u32_le().ok()?;
     let upload = upload_key(header.get(..4)?);
     let staged = chunks::reference_in(table.peek(table.place(&upload), &upload)?)?;

@@ -2,7 +2,7 @@
 
 use super::source::{CopyOrder, CopyStep};
 use super::target;
-use crate::commands::carry;
+use crate::commands::types::carry;
 use crate::routing::procedure::batch;
 use crate::routing::{FENCE, IMPORT};
 use crate::table::hidden::is_hidden;

@@ -6,11 +6,10 @@
 //! `SCRIPT LOAD` pins a script. Those that only `EVAL` has loaded are evicted, the oldest first.
 
 use crate::commands::state::State;
+use crate::commands::state::scripts::{before_change, cache_key};
 use crate::error::{CommandError, Outcome};
-use crate::table::Table;
-use crate::table::chunks::PREFIX;
 use crate::table::fields::Fields;
-use crate::table::record::{Kind, Record};
+use crate::table::record::Kind;
 use quorate_core::base::level;
 use quorate_core::limits::MIB;
 
@@ -19,13 +18,8 @@ pub(super) const SCRIPTS_MAX: usize = 2048;
 const BYTES_MAX: usize = 4 * MIB;
 const HEADER_BYTES: usize = 9;
 
-/// The key of the record.
-pub(crate) fn key() -> Vec<u8> {
-    [&PREFIX[..], b"lua"].concat()
-}
-
 fn fields(state: &State) -> Option<&Fields> {
-    state.look_object(&key(), Kind::Script).ok().flatten()
+    state.look_object(&cache_key(), Kind::Script).ok().flatten()
 }
 
 fn stored<'s>(state: &'s State, sha: &str) -> Option<&'s [u8]> {
@@ -38,27 +32,6 @@ pub(super) fn get<'s>(state: &'s State, sha: &str) -> Option<&'s [u8]> {
 
 fn is_pinned(value: &[u8]) -> bool {
     value.first() == Some(&1)
-}
-
-/// Savepoints do not undo what `EVAL` loads. So an entry that may be undone as a whole keeps the record's first version here.
-#[derive(Default)]
-pub(crate) struct Original(Option<Option<Record>>);
-
-impl Original {
-    /// Call it after the table has returned to the entry's savepoint.
-    pub fn restore(self, table: &mut Table) {
-        if let Some(record) = self.0 {
-            let place = table.place(&key());
-            table.remove(place, &key());
-            record.into_iter().for_each(|record| table.insert(place, record));
-        }
-    }
-}
-
-pub(super) fn before_change(state: &mut State) {
-    if let Some(Original(record @ None)) = &mut state.local.original_scripts {
-        *record = Some(state.table.peek(state.table.place(&key()), &key()).cloned());
-    }
 }
 
 /// Adds a script that has been checked.
@@ -91,7 +64,7 @@ pub(super) fn put(state: &mut State, sha: &str, text: &[u8], pins: bool) -> Outc
         evicted.push(field.name().to_vec());
     }
     before_change(state);
-    let key = key();
+    let key = cache_key();
     // Below feature level 3 a client could have used this key.
     if state.look_object(&key, Kind::Script).is_err() {
         state.remove(&key);
@@ -112,8 +85,8 @@ pub(crate) fn evict_unpinned(state: &mut State) {
     for sha in unpinned(state) {
         before_change(state);
         match fields(state).map(Fields::len) {
-            Some(1) => _ = state.remove(&key()),
-            _ => state.remove_object_field(&key(), &sha),
+            Some(1) => _ = state.remove(&cache_key()),
+            _ => state.remove_object_field(&cache_key(), &sha),
         }
     }
 }
@@ -121,6 +94,6 @@ pub(crate) fn evict_unpinned(state: &mut State) {
 /// Adds a field of another group's record. The next `put` restores the limits.
 pub(crate) fn merge(state: &mut State, sha: &[u8], value: &[u8]) {
     if fields(state).and_then(|all| all.get(state.table.field_mark(sha), sha)) < Some(value) {
-        state.put_object_field(&key(), Kind::Script, sha, value);
+        state.put_object_field(&cache_key(), Kind::Script, sha, value);
     }
 }

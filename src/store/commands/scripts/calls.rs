@@ -3,31 +3,25 @@
 use super::budget::{STEP_BYTES, STEPS_MAX};
 use super::memory::with_overdraft;
 use super::source;
-use crate::commands::atomic;
-use crate::commands::carry::inline_values;
-use crate::commands::execute::execute;
-use crate::commands::keys::name_bytes_max;
 use crate::commands::reply::Reserve;
-use crate::commands::state::{EntryContext, Mode, State};
+use crate::commands::state::{EntryContext, Executor, Mode, State, atomic};
 use crate::commands::system::acl::scope;
-use crate::commands::types::blob::{Builder, collect};
+use crate::commands::types::blob::{Builder, collect, name_bytes_max};
+use crate::commands::types::carry::inline_values;
 use crate::error::CommandError;
 use crate::table::collection::pages;
 use crate::values::Unreadable;
-use quorate_catalog::{Class, SLOTS, key_slot};
-use quorate_core::base::{GroupId, Prng, level};
+use quorate_core::base::{Prng, level};
 use quorate_core::limits::BULK_BYTES_MAX;
 use quorate_core::machine::Replies;
 use quorate_resp::batch::{Reader, write};
 use quorate_resp::blob::{RESERVED_VALUE, is_reference, mark_values};
 use quorate_resp::command::{Flags, Kind, Local, keys};
 use quorate_resp::coordination::STUCK;
-use quorate_resp::coordination::search::has_hash_tag;
 use quorate_resp::reply::{Version, Writer};
 use quorate_resp::{Op, table};
 use quorate_resp::{database, support};
 use std::borrow::Cow;
-use std::ops::RangeInclusive;
 
 /// A command costs this much, beside its bytes.
 const CALL_STEPS: usize = 100;
@@ -42,33 +36,6 @@ const LOCKED_AFTER_WRITES: &str = "ERR Script attempted to access an undeclared 
                                    unavailable partition; its earlier writes remain. Pass that key in KEYS, and the script waits for it";
 const WRONG_NUMBER: &str = "ERR Wrong number of args calling Redis command from script";
 
-/// The keys that a group owns unless they are fenced. The front end routes by `KEYS`, so only a script can name others.
-#[derive(Clone, Debug)]
-pub(crate) struct Share {
-    prefix: String,
-    slots: RangeInclusive<u16>,
-}
-
-impl Share {
-    /// `None` if the group owns all keys that are not fenced.
-    pub fn of(class: &Class, group: GroupId) -> Option<Share> {
-        let is_partial = !class.prefix.is_empty() || 1 < class.partitions;
-        is_partial.then(|| Share { prefix: class.prefix.clone(), slots: class.slots(group) })
-    }
-    /// The group's share of a quota, by its hash slots.
-    pub fn part_of(&self, bytes: u64) -> u64 {
-        (u128::from(bytes) * self.slots.len() as u128).div_ceil(SLOTS.into()) as u64
-    }
-    /// Whether no other partition can have a key that begins with `prefix`.
-    pub fn has_slots_of(&self, prefix: &[u8]) -> bool {
-        self.slots.len() == usize::from(SLOTS)
-            || has_hash_tag(prefix) && self.slots.contains(&key_slot(prefix))
-    }
-    pub fn contains(&self, key: &[u8]) -> bool {
-        key.starts_with(self.prefix.as_bytes()) && self.slots.contains(&key_slot(key))
-    }
-}
-
 pub(super) struct Host<'s> {
     pub state: &'s mut State,
     pub run: &'s mut Run,
@@ -81,6 +48,7 @@ pub(super) struct Run {
     flags: source::Flags,
     pub has_written: bool,
     database: u8,
+    execute: Executor,
     /// For `math.random`.
     pub random: Prng,
     /// The value that has ended a call. It must not unwind through Lua, where `pcall` could catch it.
@@ -90,11 +58,12 @@ pub(super) struct Run {
 type Refused = Cow<'static, str>;
 
 impl Run {
-    pub fn new(flags: source::Flags, database: u8, seed: u64) -> Run {
+    pub fn new(flags: source::Flags, database: u8, seed: u64, execute: Executor) -> Run {
         Run {
             version: Version::Resp2,
             flags,
             database,
+            execute,
             has_written: false,
             unreadable: None,
             random: Prng::from_seed(seed),
@@ -297,6 +266,7 @@ impl Host<'_> {
         self.state.entry.staged = Some(0);
         // Each call has replies of its own.
         let reserve = std::mem::replace(&mut self.state.entry.reserve, Reserve::WHOLE);
+        let execute = self.run.execute;
         with_overdraft(self.state, may_overdraw, |state| {
             Reader::new(&frame).for_each(|command| execute(state, &command, Some(replies)));
         });

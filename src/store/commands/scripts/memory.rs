@@ -2,16 +2,11 @@
 //!
 //! As in Redis, a script that has written is not refused halfway. Unlike in Redis, that holds only within an *overdraft* above the limit.
 //! The overdraft is shared by all scripts, so repeating one cannot make the store grow further. It is less than the margin in
-//! `crate::memory`, so that scripts leave space for the commands that drain a full store.
+//! `state::memory`, so that scripts leave space for the commands that drain a full store.
 
 use crate::commands::state::State;
+use crate::commands::state::memory::overdrawn;
 use quorate_core::base::level;
-use quorate_core::limits::MIB;
-
-/// A limit plus its overdraft. Changing it needs a new feature level.
-pub(crate) fn overdrawn(limit: u64) -> u64 {
-    limit.saturating_add((limit / 8).min(64 * MIB as u64))
-}
 
 /// Runs `body` with the overdrafts of the group and of the user, if they are `granted`.
 pub(super) fn with_overdraft<R>(state: &mut State, granted: bool, body: impl FnOnce(&mut State) -> R) -> R {

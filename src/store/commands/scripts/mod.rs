@@ -23,7 +23,6 @@ mod msgpack;
 mod natives;
 mod pattern;
 mod pool;
-mod replay;
 #[cfg(test)]
 mod reuse_tests;
 mod source;
@@ -31,17 +30,15 @@ mod structs;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use cache::{evict_unpinned, key as cache_key, merge as merge_cached, unpinned};
-pub(crate) use calls::Share;
-pub(crate) use memory::overdrawn;
-pub(crate) use replay::Replay;
+pub(crate) use cache::{evict_unpinned, merge as merge_cached, unpinned};
 
 use self::budget::{Budget, START_STEPS};
 use self::calls::{Host, Run};
 use self::pool::{Lease, Script};
 use self::source::{Flags, Source};
 use super::reply::Reply;
-use super::state::{Mode, State};
+use super::state::scripts::{before_change, cache_key};
+use super::state::{Executor, Mode, State};
 use super::types::strings::next;
 use super::work;
 use crate::error::{CommandError, Outcome};
@@ -74,11 +71,16 @@ pub(crate) fn run(
     (op, database): (Op, u8),
     args: Args<'_>,
     reply: &mut Reply<'_>,
+    execute: Executor,
 ) -> Outcome {
     if !op.is_read() {
         work::admit_metered(state)?;
     }
-    if op == Op::Script { script(state, args, reply) } else { eval(state, (op, database), args, reply) }
+    if op == Op::Script {
+        script(state, args, reply)
+    } else {
+        eval(state, (op, database), args, reply, execute)
+    }
 }
 
 fn sha1(bytes: &[u8]) -> String {
@@ -86,7 +88,13 @@ fn sha1(bytes: &[u8]) -> String {
 }
 
 /// EVAL script numkeys key... argument...
-fn eval(state: &mut State, (op, database): (Op, u8), mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
+fn eval(
+    state: &mut State,
+    (op, database): (Op, u8),
+    mut args: Args<'_>,
+    reply: &mut Reply<'_>,
+    execute: Executor,
+) -> Outcome {
     let (script, count) = (next(&mut args)?, integer(next(&mut args)?)?);
     let count =
         usize::try_from(count).map_err(|_| CommandError::text("ERR Number of keys can't be negative"))?;
@@ -126,7 +134,7 @@ fn eval(state: &mut State, (op, database): (Op, u8), mut args: Args<'_>, reply: 
 
     let (budget, mut run) = (
         Budget::new(state.level, interpreter.steps),
-        Run::new(flags, database, replay.map_or(state.entry.prng.next_u64(), |(seed, _)| seed)),
+        Run::new(flags, database, replay.map_or(state.entry.prng.next_u64(), |(seed, _)| seed), execute),
     );
     budget.note_lengths(source.longest_token, source.longest_token);
     let outcome = interpreter.run(&mut Host { state, run: &mut run }, &budget, &sha, (args, count), reply);
@@ -259,8 +267,8 @@ fn script(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outco
             {
                 return Err(CommandError::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
             }
-            cache::before_change(state);
-            state.remove(&cache::key());
+            before_change(state);
+            state.remove(&cache_key());
             reply.ok();
         }
         ("kill", 0) => return Err(CommandError::text("NOTBUSY No scripts in execution right now.")),

@@ -7,7 +7,6 @@
 
 use super::account::Account;
 use super::admission::{admit_index, free_bytes};
-use super::aliases;
 use super::arguments::{Arguments, Parsed, error, limit, quoted, unsupported};
 use super::containment::contain;
 use super::index::IndexUsage;
@@ -16,8 +15,7 @@ use super::partitions::{MARKER, Question, spans_partitions};
 use super::prepare::Planned;
 use super::scan::Pass;
 use super::schema::{Schema, after_level_3_option};
-use super::{Budget, excess, info};
-use crate::commands::channels::Class;
+use super::{Budget, aliases, excess, info};
 use crate::commands::reply::Reply;
 use crate::commands::state::{LocalCaches, State};
 use crate::commands::syntax;
@@ -33,6 +31,7 @@ use quorate_resp::Op;
 use quorate_resp::acl::{READ, WRITE};
 use quorate_resp::batch::{self, Args, Frames};
 use quorate_resp::coordination::search::{LEVEL_3_OPTION, NEEDS_COORDINATOR};
+use quorate_resp::events::Class;
 
 /// The definitions are one record, which is hashed and saved in one step. Changing these limits needs a new feature level.
 const INDEXES_MAX: usize = 1024;
@@ -176,7 +175,7 @@ pub(super) fn put_definition(state: &mut State, name: &[u8], definition: &[u8]) 
 /// The words of the commands that have made the indexes and aliases in a table.
 pub(crate) fn creating_commands(table: &crate::table::Table) -> Vec<Vec<Vec<u8>>> {
     let record = table.find(table.place(&definitions_key()), &definitions_key());
-    let definitions = record.into_iter().flat_map(|it| crate::commands::carry::entries(table, it));
+    let definitions = record.into_iter().flat_map(|it| crate::commands::types::carry::entries(table, it));
     let words = |definition: &[u8]| {
         let name = batch::Reader::new(definition).next()?.op.name().as_bytes();
         Some([name].into_iter().chain(creating_arguments(definition)).map(Vec::from).collect())

@@ -15,7 +15,7 @@ use super::scan::{Pass, Scan};
 use super::schema::Schema;
 use super::{Budget, Search};
 use crate::commands::state::State;
-use crate::commands::upload;
+use crate::commands::types::upload;
 use crate::table::Table;
 use crate::table::read_ahead::ReadAhead;
 use crate::values::Readiness;

@@ -13,9 +13,8 @@
 pub(crate) mod inherited;
 
 use super::{acl, named};
-use crate::commands::execute::{execute, write_error};
-use crate::commands::reply::Reply;
-use crate::commands::state::State;
+use crate::commands::reply::{Reply, write_error};
+use crate::commands::state::{Executor, State};
 use crate::commands::types::hashes::Hash;
 use crate::commands::work;
 use crate::error::{CommandError, Outcome};
@@ -103,7 +102,12 @@ pub fn places(command: &[u8], is_conditional: bool) -> usize {
 
 /// Executes a `DEFERRED` and appends one reply to `replies.bytes`.
 #[inline(never)]
-pub(crate) fn run(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies>) {
+pub(crate) fn run(
+    state: &mut State,
+    command: &Command<'_>,
+    replies: Option<&mut Replies>,
+    execute: Executor,
+) {
     if state.routing.is_frozen() {
         return replies.into_iter().for_each(|replies| write_error(replies, &state.routing.frozen_error()));
     }
@@ -115,7 +119,7 @@ pub(crate) fn run(state: &mut State, command: &Command<'_>, replies: Option<&mut
     let header = header.filter(|header| header.origin.is_none() || level::ATOMICITY <= state.level);
     let write = header.zip(deferred::command_of(commands).filter(is_known));
     let result = write.map(|(header, inner)| match acl::author::admit(state, command) {
-        Ok(()) => run_once(state, &header, &inner.as_op(inner.op, FLAG_RESP3), scope),
+        Ok(()) => run_once(state, &header, &inner.as_op(inner.op, FLAG_RESP3), scope, execute),
         Err(error) => deferred::Outcome::error(Status::Failed, &error.to_string()).encode(),
     });
     match (replies, result) {
@@ -131,9 +135,10 @@ fn run_once(
     header: &DeferredHeader,
     command: &Command<'_>,
     scope: Option<Command<'_>>,
+    execute: Executor,
 ) -> Vec<u8> {
     if let Some(origin) = header.origin {
-        return inherited::run_once(state, origin, header, command, scope);
+        return inherited::run_once(state, origin, header, command, scope, execute);
     }
     let is_handed_over = level::CAPACITY <= state.level && header.min_pending & HANDED_OVER != 0;
     let (node, name) = (sender_of(state.group, state.entry.origin.node), header.sequence.to_be_bytes());
@@ -157,7 +162,7 @@ fn run_once(
             put_last(state, &former_key(queue), queue, last);
         }
     }
-    let result = attempt(state, header, command, scope).encode();
+    let result = attempt(state, header, command, scope, execute).encode();
     put_last(state, &key, header.queue, header.sequence);
     forget(state, &key, if is_handed_over { header.min_pending & !HANDED_OVER } else { header.min_pending });
     state.put_object_field(&key, Kind::Audit, &name, &result);
@@ -188,6 +193,7 @@ fn attempt(
     header: &DeferredHeader,
     command: &Command<'_>,
     scope: Option<Command<'_>>,
+    execute: Executor,
 ) -> deferred::Outcome {
     let refusal = match header.condition {
         Condition::Always => None,
@@ -210,7 +216,7 @@ fn attempt(
         state.entry.memory_max = header.quota;
     }
     if let Some(scope) = scope {
-        acl::scope::run(state, (&scope, Some(*command)), Some(&[]), Some(&mut made));
+        acl::scope::run(state, (&scope, Some(*command)), Some(&[]), Some(&mut made), execute);
         // The scope has a reply of its own.
         made.bytes.drain(..made.ends[0] as usize);
     } else {

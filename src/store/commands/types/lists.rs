@@ -5,7 +5,6 @@ use super::collection::args::{self, MultiPop, is, is_second, or_unlimited};
 use super::collection::editor::Editor;
 use super::collection::pass::{self, Marks, Span, Subject};
 use super::strings::next;
-use crate::commands::channels::Class;
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
 use crate::commands::work;
@@ -15,6 +14,7 @@ use crate::table::collection::{Reader, Tree, Type};
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
 use quorate_resp::blob::Reference;
+use quorate_resp::events::Class;
 
 const ELEMENTS: usize = 0;
 const ENDS: [&str; 2] = ["LEFT", "RIGHT"];

@@ -1,9 +1,8 @@
 //! Commands on strings.
 
 use super::blob::{self, Builder, CHUNK_BYTES, Value};
+use super::expiry::Unit;
 use super::floats::Float;
-use crate::commands::channels::Class;
-use crate::commands::expiry::Unit;
 use crate::commands::reply::Reply;
 use crate::commands::state::{State, as_string};
 use crate::commands::work;
@@ -15,6 +14,7 @@ use quorate_core::limits::{BULK_BYTES_MAX, LARGE_VALUE_BYTES_MAX, VALUE_BYTES_MA
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
 use quorate_resp::blob::{MAGIC_BYTES, is_reference};
+use quorate_resp::events::Class;
 use std::ops::Range;
 
 /// The next argument. Arity is checked before, so that only damage makes it fail.

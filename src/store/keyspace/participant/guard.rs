@@ -5,7 +5,7 @@
 
 use super::table::{Claim, Open};
 use super::{Keyspace, bare, push};
-use crate::commands::execute::refuse;
+use crate::commands::reply::refuse;
 use crate::error::CommandError;
 use crate::routing::{FENCE, SET};
 use quorate_core::base::canary::{self, Canary};

@@ -13,11 +13,11 @@ mod tests;
 pub(super) use table::Parts;
 
 use super::Keyspace;
+use crate::commands::execute::transaction::needs_rehearsal;
 use crate::commands::reply::Reserve;
 use crate::commands::state::Mode;
 use crate::commands::system::balance;
-use crate::commands::transaction::needs_rehearsal;
-use crate::commands::upload;
+use crate::commands::types::upload;
 use crate::table::format::LENGTH_MAX;
 use quorate_catalog::clients::sender_of;
 use quorate_core::base::canary::{self, Canary};

@@ -1,9 +1,10 @@
 //! Runs the commands and steps of a transaction that holds its locks.
 
 use super::{Keyspace, table};
-use crate::commands::scripts::Replay;
-use crate::commands::state::{Mode, State};
-use crate::commands::{atomic, carry, search};
+use crate::commands::search;
+use crate::commands::state::replay::Replay;
+use crate::commands::state::{Mode, State, atomic};
+use crate::commands::types::carry;
 use crate::error::CommandError;
 use quorate_core::base::Prng;
 use quorate_core::machine::Replies;

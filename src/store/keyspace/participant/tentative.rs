@@ -9,13 +9,14 @@
 //! ```
 
 use super::{Keyspace, commit_reply_bytes, table};
-use crate::commands::atomic::{self, DEFERRED_BYTES_MAX, Savepoint};
-use crate::commands::carry;
+use crate::commands::execute::atomic::{self, DEFERRED_BYTES_MAX};
 use crate::commands::execute::execute;
+use crate::commands::execute::transaction::needs_rehearsal;
 use crate::commands::reply::Reserve;
+use crate::commands::search::Savepoint;
 use crate::commands::state::Mode;
-use crate::commands::transaction::needs_rehearsal;
 use crate::commands::types::blob::collect;
+use crate::commands::types::carry;
 use crate::commands::work::{EDIT, MEASURED_MAX};
 use crate::error::CommandError;
 use quorate_core::base::Prng;

@@ -16,7 +16,7 @@ const CHUNK: u8 = b'c';
 pub(crate) const UPLOAD: u8 = b'u';
 
 pub(crate) const HOLD: u8 = b'h';
-/// A block of a cache's usage records (`commands::eviction`).
+/// A block of a cache's usage records (`commands::execute::eviction`).
 pub(crate) const USES: u8 = b'r';
 
 pub(crate) fn chunk_key(id: u64) -> [u8; PREFIX.len() + 9] {

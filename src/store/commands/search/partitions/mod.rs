@@ -20,7 +20,7 @@ mod scatter;
 pub use scatter::scatter;
 
 use super::schema::Schema;
-use crate::commands::scripts::Share;
+use crate::commands::state::share::Share;
 use quorate_core::base::level;
 use quorate_resp::batch::Args;
 

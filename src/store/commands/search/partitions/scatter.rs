@@ -5,17 +5,17 @@
 
 use super::codec::{self, CORPUS};
 use super::corpus::Corpus;
-use super::merge::Matches;
-use super::merge::{self, Document, Results, malformed};
+use super::merge::{self, Document, Matches, Results, malformed};
 use super::{MARKER, Question, spans_partitions};
-use crate::commands::scripts::Share;
 use crate::commands::search::aggregate::ROWS_MAX;
 use crate::commands::search::alias_target;
 use crate::commands::search::arguments::error;
-use crate::commands::search::commands::unknown_index;
-use crate::commands::search::commands::{EXISTS, INTERNAL_ERROR, creating_arguments, schema_of};
+use crate::commands::search::commands::{
+    EXISTS, INTERNAL_ERROR, creating_arguments, schema_of, unknown_index,
+};
 use crate::commands::search::containment::contain;
 use crate::commands::search::request::LEVEL_3_STEPS;
+use crate::commands::state::share::Share;
 use crate::error::CommandError;
 use bytes::Bytes;
 use quorate_catalog::{Class, key_slot};

@@ -5,24 +5,17 @@
 
 use super::scope::{STEPS_PER_WORK, check_prefixes};
 use crate::commands::state::State;
+use crate::commands::state::access::Author;
 use crate::error::{CommandError, Outcome};
 use quorate_catalog::clients::sender_of;
 use quorate_core::base::NodeId;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::limits::is_client;
-use quorate_resp::acl::{Budget, UNSIGNED, User, client_refusal, client_user};
+use quorate_resp::acl::{Budget, UNSIGNED, client_refusal, client_user};
 use quorate_resp::batch::Command;
 use quorate_resp::{Op, table};
 
 const CLOSED: &str = "TRYAGAIN this class does not have the rules of the native clients yet; if that lasts, run `quorate ctl trust enable`";
-
-/// `Access::author` is `None` where any write is allowed.
-pub(crate) enum Author {
-    Node,
-    /// A native client in a group that does not know its rules.
-    Unknown,
-    Client(Box<User>),
-}
 
 fn sender(state: &State) -> NodeId {
     sender_of(state.group, state.entry.origin.node)

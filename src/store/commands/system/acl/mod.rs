@@ -19,30 +19,16 @@ use crate::table::record::Kind;
 use quorate_core::base::{Arrange, GROUP_ONE, SortedSet, level};
 use quorate_core::limits::{KIB, is_client};
 use quorate_resp::acl::{
-    ADMIN_BYTES_PER_SECOND_MIN, DEFAULT, DELETE_USERS, GROUP_FIELD, HAS_IDENTITY, LOGINS, Listener, Logins,
-    Quota, SET_GROUP, SET_SETTINGS, SET_USER, SETTING_FIELD, USER_FIELD, User, VERSION_FIELD, decode_number,
+    ADMIN_BYTES_PER_SECOND_MIN, DEFAULT, DELETE_USERS, GROUP_FIELD, HAS_IDENTITY, LOGINS, Logins, Quota,
+    SET_GROUP, SET_SETTINGS, SET_USER, SETTING_FIELD, USER_FIELD, User, VERSION_FIELD, decode_number,
     decode_quota, decode_user, encode_list, rule_error,
 };
 use quorate_resp::batch::Args;
-use std::sync::Arc;
 
 /// The record is hashed, saved and sent to a native client in one piece.
 const RECORD_BYTES_MAX: u64 = 512 * KIB as u64;
 /// A user's rules travel with some of its commands.
 const USER_BYTES_MAX: usize = 16 * KIB;
-
-/// What the state machine keeps about users beside the record. No part of the state.
-#[derive(Default)]
-pub(crate) struct Access {
-    /// The rules for the running command, if it has any.
-    pub scope: Option<Box<scope::Scope>>,
-    /// The last scope, kept so that a user's next command need not parse it again.
-    last: Option<Box<scope::Scope>>,
-    pub(crate) listener: Option<Arc<dyn Listener>>,
-    /// Whether zero trust applies to the running entry, and what it leaves to the submitter.
-    is_guarded: bool,
-    pub author: Option<author::Author>,
-}
 
 /// Like the audit trail, the record survives `FLUSHALL` and does not count against the memory limit.
 fn key() -> Vec<u8> {

@@ -3,50 +3,19 @@
 //!
 //! The rules precede the command in its batch. So all replicas of any group decide alike, although only group 1 stores the users.
 
-use crate::commands::execute::{execute, refuse};
-use crate::commands::reply::Reply;
-use crate::commands::state::State;
-use crate::commands::system::quota::MemoryQuota;
+use crate::commands::reply::{Reply, refuse};
+use crate::commands::state::access::Scope;
+use crate::commands::state::{Executor, State};
 use crate::error::{CommandError, Outcome};
-use crate::table::record::Record;
 use quorate_core::base::{SortedSet, level};
 use quorate_core::machine::Replies;
-use quorate_resp::acl::{Budget, User, decode_list, decode_number};
+use quorate_resp::acl::{Budget, User};
 use quorate_resp::batch::{Command, Frames};
 use quorate_resp::command::Command as Row;
 use quorate_resp::{Op, table};
 
 /// So many steps of matching are one unit of `work`.
 pub(super) const STEPS_PER_WORK: u64 = 2;
-
-pub(crate) struct Scope {
-    encoded: Vec<u8>,
-    pub user: User,
-    pub memory: Option<MemoryQuota>,
-    /// A hash of the user's name.
-    pub fingerprint: u64,
-    /// Whether this replica replies, and so logs denials.
-    is_answered: bool,
-    /// That of the command which `metered` runs.
-    budget: Budget,
-}
-
-impl Scope {
-    fn decode(state: &State, encoded: &[u8]) -> Option<Box<Scope>> {
-        let mut list = decode_list(encoded)?;
-        let user = User::of_rules(std::str::from_utf8(list.next()?).ok()?, list)?;
-        let memory = MemoryQuota::of(&user, state.share.as_ref());
-        let fingerprint = decode_number(blake3::hash(user.name.as_bytes()).as_bytes());
-        Some(Box::new(Scope {
-            encoded: encoded.to_vec(),
-            user,
-            memory,
-            fingerprint,
-            is_answered: false,
-            budget: Budget::default(),
-        }))
-    }
-}
 
 /// Tracks the prefixes of all memory quotas in a batch. So an entry reads the table at most once, however many users are new to this
 /// replica. That read cannot be charged, because replicas differ in what they track.
@@ -71,6 +40,7 @@ pub(crate) fn run(
     (scope, command): (&Command<'_>, Option<Command<'_>>),
     logged: Option<&[u8]>,
     mut replies: Option<&mut Replies>,
+    execute: Executor,
 ) {
     if let Some(replies) = &mut replies {
         replies.bytes.extend_from_slice(b"+OK\r\n");
@@ -131,19 +101,6 @@ pub(crate) fn metered(
         true => Err(CommandError::limit(format!("NOPERM {}", Budget::EXHAUSTED))),
         false => outcome,
     }
-}
-
-/// Whether `SCAN`, `KEYS` and `RANDOMKEY` may return the record to the running command.
-#[inline]
-pub(crate) fn is_listed(state: &State, database: u8, record: &Record) -> bool {
-    record.is_listed(state.now)
-        && quorate_resp::database::split(record.key()).1 == database
-        && state
-            .entry
-            .access
-            .scope
-            .as_ref()
-            .is_none_or(|scope| scope.user.may_read(record.key(), &scope.budget))
 }
 
 /// Fails with the error for the script if its user may not run this command.

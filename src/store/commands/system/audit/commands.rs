@@ -2,7 +2,7 @@
 //! clients cannot send it. Every reply is one bulk string or an error.
 
 use super::{EVENTS_MAX, Entry, Event, LISTED_MAX, PAGE_ENTRIES, PAGES_MAX, REGISTER_BYTES_MAX, Register};
-use crate::commands::execute::write_error;
+use crate::commands::reply::write_error;
 use crate::commands::state::State;
 use crate::error::CommandError;
 use crate::table::audit::PREFIX;

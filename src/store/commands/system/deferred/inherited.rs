@@ -8,7 +8,7 @@
 //! which writes have run. Those below the floor have, and those with a result.
 
 use super::{DROPPED, FORGOTTEN, LAST, attempt, field, forget, last_of};
-use crate::commands::state::State;
+use crate::commands::state::{Executor, State};
 use crate::table::audit::PREFIX;
 use crate::table::record::Kind;
 use quorate_core::base::canary::{self, Canary};
@@ -82,6 +82,7 @@ pub(super) fn run_once(
     header: &DeferredHeader,
     command: &Command<'_>,
     scope: Option<Command<'_>>,
+    execute: Executor,
 ) -> Vec<u8> {
     let (key, name) = (record_key(origin, header.queue), header.sequence.to_be_bytes());
     let failed = |text| Outcome::error(Status::Failed, text).encode();
@@ -97,7 +98,7 @@ pub(super) fn run_once(
         _ => {}
     }
     let (result, min_pending) =
-        (attempt(state, header, command, scope).encode(), header.min_pending & !HANDED_OVER);
+        (attempt(state, header, command, scope, execute).encode(), header.min_pending & !HANDED_OVER);
     merge(state, &key, MIN_PENDING, &min_pending.to_be_bytes());
     forget(state, &key, min_pending);
     state.put_object_field(&key, Kind::Audit, &name, &result);

@@ -16,10 +16,9 @@ mod resp2;
 pub(crate) mod shapes;
 
 use self::records::{Lookup, Recorded};
-use crate::commands::channels::{note_attempt, status_of};
-use crate::commands::execute::{execute, write_error};
-use crate::commands::reply::Reserve;
-use crate::commands::state::{Mode, State};
+use super::channels::{note_attempt, status_of};
+use crate::commands::reply::{Reserve, write_error};
+use crate::commands::state::{Executor, Mode, State};
 use crate::commands::types::crdt;
 use crate::error::CommandError;
 use quorate_core::base::{Prng, level};
@@ -40,9 +39,14 @@ const ABORTED_BECAUSE: &[u8] = b"-EXECABORT Transaction discarded because of: ";
 
 /// Executes a `ONCE` and appends one reply to `replies.bytes`.
 #[inline(never)]
-pub(crate) fn once(state: &mut State, command: &Command<'_>, mut replies: Option<&mut Replies>) {
+pub(crate) fn once(
+    state: &mut State,
+    command: &Command<'_>,
+    mut replies: Option<&mut Replies>,
+    execute: Executor,
+) {
     let (level, reserve) = (state.level, state.entry.reserve);
-    let outcome = run(state, command, |reply, inner| match replies.as_deref_mut() {
+    let outcome = run(state, command, execute, |reply, inner| match replies.as_deref_mut() {
         Some(replies) => send(replies, reply, inner, Version::of_flags(command.flags), level, reserve),
         None => Ok(()),
     });
@@ -68,6 +72,7 @@ fn with_safe_advice(error: CommandError) -> CommandError {
 fn run(
     state: &mut State,
     command: &Command<'_>,
+    execute: Executor,
     send: impl FnOnce(&[u8], &Command<'_>) -> Result<(), CommandError>,
 ) -> Result<(), CommandError> {
     if state.crdt.is_some() {

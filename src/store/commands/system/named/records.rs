@@ -11,11 +11,10 @@
 //!
 //! Changing a limit of this module needs a new feature level.
 
-use crate::commands::scripts;
-use crate::commands::state::State;
-use crate::commands::system::quota::UNLIMITED;
+use crate::commands::state::memory::running_chunks;
+use crate::commands::state::quota::UNLIMITED;
+use crate::commands::state::{State, scripts};
 use crate::commands::types::blob;
-use crate::commands::upload::running_chunks;
 use crate::error::{CommandError, Outcome};
 use crate::table::chunks;
 use crate::table::fields::Fields;

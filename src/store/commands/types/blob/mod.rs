@@ -25,6 +25,7 @@ use crate::table::Table;
 use crate::table::chunks::{PREFIX, chunk, chunk_key};
 use crate::table::record::Kind;
 use quorate_core::base::{Stamp, level};
+use quorate_core::limits::{ARGUMENT_BYTES_MAX, BULK_BYTES_MAX};
 use quorate_resp::batch::{Args, Command};
 pub(crate) use quorate_resp::blob::CHUNK_BYTES;
 use quorate_resp::blob::{Part, Reference, Window, is_reference, mark_values};
@@ -232,4 +233,9 @@ pub(crate) fn fetch(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) ->
     let window = Window::parse(next(&mut args)?).ok_or(CommandError::Syntax)?;
     reply.joined('=', &pieces(&state.table, window).ok_or(CommandError::ValueGone)?);
     Ok(())
+}
+
+/// The longest key, field or member in a script's call or a `RESTORE` payload.
+pub(crate) fn name_bytes_max(level: u64) -> usize {
+    if level < level::CAPACITY { BULK_BYTES_MAX } else { ARGUMENT_BYTES_MAX }
 }

@@ -3,7 +3,6 @@
 //! Every change ends with an update of the key's own record, so watches see it. A call that changes nothing updates nothing.
 
 use super::pass::{self, Span, Subject};
-use crate::commands::channels::Class;
 use crate::commands::state::State;
 use crate::error::CommandError;
 use crate::table::collection::node::{self, Child, ENTRIES_MAX, Entry, Key, Node};
@@ -14,6 +13,7 @@ use crate::table::locator::Locator;
 use crate::table::record::Record;
 use quorate_core::base::Stamp;
 use quorate_resp::blob::{Reference, is_reference};
+use quorate_resp::events::Class;
 use std::ops::Range;
 
 /// The collection at a key. The first change creates the key, and only `finish` and `clear` delete it.

@@ -4,7 +4,6 @@
 use super::item::{Content, Count, Item, Kind, Name, Version};
 use super::items::{self, ITEMS};
 use super::{Replica, expiry, view, with_replica};
-use crate::commands::channels::Class;
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
 use crate::commands::types::blob::Value;
@@ -21,6 +20,7 @@ use quorate_resp::batch::{Args, Command};
 use quorate_resp::blob::{CHUNK_BYTES, is_reference};
 use quorate_resp::command::{Flags, Group};
 use quorate_resp::database;
+use quorate_resp::events::Class;
 use quorate_resp::{Op, named};
 
 /// The most bytes of a key and its field or member. A repair's cursor holds such a name, beside a value of the largest size.

@@ -24,7 +24,6 @@ pub(crate) use commands::{NAME_BYTES_MAX, conflicts, overwrite, refuse_named, ru
 pub(crate) use join::join;
 pub(crate) use packets::apply_internal;
 
-use crate::commands::channels::Class;
 use crate::commands::state::State;
 use crate::table::collection::pages;
 use crate::table::hidden::is_hidden;
@@ -34,6 +33,7 @@ use quorate_core::base::{NodeId, Stamp, level};
 use quorate_core::limits::BULK_BYTES_MAX;
 use quorate_core::wire::crdt::control::{Control, StoreReport};
 use quorate_core::wire::crdt::{Dot, Message, Packets, Report, Update, VersionVector};
+use quorate_resp::events::Class;
 use std::collections::BTreeMap;
 
 /// A larger update would not fit a log entry. It is not sent, and the other replicas fetch its writes by a repair.

@@ -2,10 +2,8 @@
 
 use super::item::{Change, Item, Kind, Name, Overwrite};
 use super::{Replica, Statistics, items, view, with_replica};
-use crate::commands::channels::Class;
-use crate::commands::execute::refuse;
+use crate::commands::reply::refuse;
 use crate::commands::state::State;
-use crate::commands::system::catalog;
 use crate::error::CommandError;
 use crate::table::Place;
 use crate::table::collection::pages;
@@ -15,6 +13,7 @@ use quorate_core::machine::Replies;
 use quorate_core::wire::crdt::control::Control;
 use quorate_core::wire::crdt::{Dot, LANE, Message, Update, VersionVector};
 use quorate_resp::batch::Frame;
+use quorate_resp::events::Class;
 use quorate_resp::reply::{Version, Writer};
 
 /// The tombstones that one entry examines.
@@ -38,7 +37,9 @@ pub(crate) fn apply_internal(
     }
     let is_about_fences =
         |frame: &Frame<'_>| matches!(frame.opcode, crate::routing::FENCE | crate::routing::FIND);
-    let Some(frame) = catalog::only_in(batch, state.level).filter(is_about_fences) else { return false };
+    let Some(frame) = crate::routing::only_in(batch, state.level).filter(is_about_fences) else {
+        return false;
+    };
     match replies {
         Some(replies) if frame.opcode == crate::routing::FENCE => {
             Writer::new(&mut replies.bytes, Version::Resp2).ok();

@@ -2,7 +2,6 @@
 
 use super::item::{Item, Kind, Name, Version};
 use super::{Replica, expiry, items};
-use crate::commands::channels::Class;
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
 use crate::commands::types::{hashes, sets};
@@ -12,6 +11,7 @@ use quorate_core::base::Stamp;
 use quorate_core::wire::crdt::Dot;
 use quorate_resp::Op;
 use quorate_resp::batch::{self, Reader};
+use quorate_resp::events::Class;
 
 /// The kind of the items that the key's record shows.
 fn shown(state: &State, key: &[u8]) -> Option<Kind> {

@@ -1,8 +1,8 @@
 //! The arguments of the commands that take `FIELDS count field...`, with the errors of Redis 8.
 
 use super::writer::Expiry;
-use crate::commands::expiry::{Conditions, Unit};
 use crate::commands::types::collection::args::{at_least, is};
+use crate::commands::types::expiry::{Conditions, Unit};
 use crate::commands::types::strings::next;
 use crate::error::CommandError;
 use crate::numbers::{integer, parse_i64};

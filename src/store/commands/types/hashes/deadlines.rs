@@ -11,16 +11,16 @@
 //! Changing a limit of this module needs a new feature level.
 
 use super::FIELDS;
-use crate::commands::channels::Class;
-use crate::commands::prefetch::Plan;
 use crate::commands::state::State;
 use crate::commands::types::collection::editor::Editor;
 use crate::commands::types::collection::pass::{self, Span, Subject};
+use crate::commands::types::prefetch::Plan;
 use crate::table::Table;
 use crate::table::collection::{Entry, FieldDeadlines, Key, Reader, Tree, Type};
 use crate::table::locator::Locator;
 use crate::table::record::{Record, View};
 use quorate_core::base::{Arrange, Stamp};
+use quorate_resp::events::Class;
 
 const BY_NAME: usize = 1;
 const BY_TIME: usize = 2;

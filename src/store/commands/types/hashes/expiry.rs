@@ -3,15 +3,14 @@
 use super::arguments::{Expire, FieldList, Options, only_fields};
 use super::read;
 use super::writer::{Expiry, Writer};
-use crate::commands::channels::Class;
-use crate::commands::memory;
 use crate::commands::reply::Reply;
-use crate::commands::state::State;
+use crate::commands::state::{State, memory};
 use crate::commands::types::strings::next;
 use crate::error::{CommandError, Outcome};
 use quorate_core::base::Stamp;
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
+use quorate_resp::events::Class;
 use quorate_resp::rdb::ExpiringField;
 
 /// The replies for one field.

@@ -14,7 +14,6 @@ use super::collection::pass::{self, Span, Subject};
 use super::collection::random::{Sample, begin_pair};
 use super::floats::Float;
 use super::strings::next;
-use crate::commands::channels::Class;
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
 use crate::error::{CommandError, Outcome};
@@ -27,6 +26,7 @@ use deadlines::Expiring;
 use quorate_core::base::Stamp;
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
+use quorate_resp::events::Class;
 use writer::{Expiry, Writer};
 
 const FIELDS: usize = 0;

@@ -2,7 +2,6 @@
 
 use super::deadlines::{self, Expiring};
 use super::{FIELDS, Hash};
-use crate::commands::channels::Class;
 use crate::commands::state::State;
 use crate::commands::types::collection::editor::Editor;
 use crate::error::{CommandError, Outcome};
@@ -11,6 +10,7 @@ use crate::table::fields::{Fields, ORDERED_MAX};
 use crate::table::locator::Locator;
 use crate::table::record::{Record, View};
 use quorate_core::base::{Arrange, Stamp, level};
+use quorate_resp::events::Class;
 
 /// A hash with several fields and more logical bytes, or with more than `ORDERED_MAX` fields, becomes a collection. Changing either
 /// limit needs a new feature level.

@@ -6,7 +6,6 @@ use super::scan::{Scan, Target};
 use super::value::DEPTH_MAX;
 use super::write::{Mode, check_size, sum};
 use super::{Cost, Dialect, FIELD, Json, Path, stored};
-use crate::commands::channels::Class;
 use crate::commands::search;
 use crate::commands::state::State;
 use crate::commands::types::blob::{Builder, CHUNK_BYTES, Value};
@@ -14,6 +13,7 @@ use crate::error::{CommandError, Outcome};
 use crate::table::record::Kind;
 use quorate_core::base::level;
 use quorate_resp::blob::Reference;
+use quorate_resp::events::Class;
 use std::ops::Range;
 
 type Spliced<T> = Result<Option<T>, CommandError>;

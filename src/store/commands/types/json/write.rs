@@ -7,7 +7,6 @@ use super::value::{DEPTH_MAX, Style, Text, too_deep};
 use super::{
     Cost, DOCUMENT_BYTES_MAX, Dialect, FIELD, Json, Path, joined, last_path, load, no_key, no_path, stored,
 };
-use crate::commands::channels::Class;
 use crate::commands::reply::Reply;
 use crate::commands::search;
 use crate::commands::state::State;
@@ -19,6 +18,7 @@ use indexmap::IndexMap;
 use quorate_core::base::{Arrange, SortedMap};
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
+use quorate_resp::events::Class;
 use std::iter::repeat_n;
 
 /// `JSON.MSET` measures a document again once it has added this much text to it.

@@ -5,7 +5,6 @@
 use super::access::Round;
 use super::push::now;
 use super::vectors::{self, CHUNK_VALUES, Vector};
-use crate::commands::channels::Class;
 use crate::commands::state::State;
 use crate::commands::types::blob::{Builder, collect};
 use crate::table::model::{Model, Settings};
@@ -14,6 +13,7 @@ use quorate_learn::aggregate::{Aggregation, BLOCK, Outcome};
 use quorate_learn::descent::Descent;
 use quorate_learn::detect::{self, Queue, WorkerSample};
 use quorate_learn::encoding::bytes_of;
+use quorate_resp::events::Class;
 use std::mem::take;
 
 /// The work of one step. Each coordinate costs about the square of the number of vectors.

@@ -1,7 +1,7 @@
 //! The memory that a model reserves, and the admission of models and vectors from feature level 4 on.
 
-use crate::commands::memory::Limit;
 use crate::commands::state::State;
+use crate::commands::state::memory::Limit;
 use crate::error::{CommandError, Outcome};
 use crate::table::model::{FIELD_BYTES, Model, Settings, reservation};
 use crate::table::record::{Kind, Record, View};

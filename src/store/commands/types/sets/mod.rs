@@ -7,17 +7,17 @@ use super::collection::args::{self, is};
 use super::collection::editor::Editor;
 use super::collection::pass::{self, Span, Subject};
 use super::collection::random::{self, Sample};
+use super::scan;
 use super::strings::next;
-use crate::commands::channels::Class;
 use crate::commands::reply::Reply;
-use crate::commands::state::State;
-use crate::commands::{memory, scan};
+use crate::commands::state::{State, memory};
 use crate::error::{CommandError, Outcome};
 use crate::table::collection::{Key, Reader, Tree, Type};
 use crate::table::record::RECORD_OVERHEAD;
 use algebra::{Aggregate, Combination, Operation};
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
+use quorate_resp::events::Class;
 
 const MEMBERS: usize = 0;
 

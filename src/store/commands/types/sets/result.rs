@@ -3,7 +3,6 @@
 //! A command must know the size of its result before it changes anything. So it computes a large result twice: once to measure it, and once
 //! more in batches to store it.
 
-use crate::commands::channels::Class;
 use crate::commands::state::State;
 use crate::commands::types::collection::editor::Editor;
 use crate::commands::types::sorted_sets;
@@ -12,6 +11,7 @@ use crate::error::{CommandError, Outcome};
 use crate::table::collection::{Collection, Key, Type};
 use crate::table::record::{Record, View};
 use quorate_core::base::level;
+use quorate_resp::events::Class;
 use std::ops::Range;
 
 /// The logical bytes that a member takes in one tree beside its name, at most, and that a key takes beside its name.

@@ -9,16 +9,16 @@ use super::collection::args::{self, MultiPop, is};
 use super::collection::editor::Editor;
 use super::collection::pass::{self, Span};
 use super::collection::random::{Sample, begin_pair};
+use super::scan;
 use super::sets::result::Members;
 use super::strings::next;
-use crate::commands::channels::Class;
 use crate::commands::reply::Reply;
-use crate::commands::scan;
 use crate::commands::state::State;
 use crate::error::{CommandError, Outcome};
 use crate::table::collection::{self, Key, Reader, Type};
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
+use quorate_resp::events::Class;
 use std::ops::Range;
 
 /// The key is the hashed member, and the value is the score.

@@ -1,8 +1,8 @@
 //! The leaves that commands on a sorted set will read. One tree's entries lead to the other's, so this may take several rounds.
 
 use super::{MEMBERS, SCORES, ranges, score, score_key, score_of};
-use crate::commands::prefetch::{Plan, count_option};
 use crate::commands::types::collection::args::end_ranks;
+use crate::commands::types::prefetch::{Plan, count_option};
 use crate::numbers::parse_i64;
 use crate::table::collection::{Key, Reader};
 use quorate_resp::Op;

@@ -1,13 +1,13 @@
 //! Commands on a range of a sorted set. Every range, whether by rank, score or name, is first turned into ranks.
 
 use super::{SCORES, read, remove_ranks, score, write_member};
-use crate::commands::prefetch::Plan;
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
 use crate::commands::types::collection::args::{self, is};
 use crate::commands::types::collection::editor::Editor;
 use crate::commands::types::collection::pass::{self, Span, Subject};
 use crate::commands::types::collection::random::begin_pairs;
+use crate::commands::types::prefetch::Plan;
 use crate::commands::types::sets::result::{self, Gathered};
 use crate::commands::types::strings::next;
 use crate::commands::work;

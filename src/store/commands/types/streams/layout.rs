@@ -14,7 +14,6 @@
 //! Groups and consumers get their numbers from one counter, so that their names are not repeated in keys.
 
 use super::id::Id;
-use crate::commands::channels::Class;
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
 use crate::commands::types::collection::editor::Editor;
@@ -24,6 +23,7 @@ use crate::error::CommandError;
 use crate::table::collection::{Entry, Key, Reader, Tree, Type};
 use quorate_resp::batch::Args;
 use quorate_resp::blob::is_reference;
+use quorate_resp::events::Class;
 use std::ops::Range;
 
 pub(super) const ENTRIES: usize = 0;

@@ -3,9 +3,8 @@
 use super::id::Id;
 use super::layout::{self, Consumer, Group, PENDING_BYTES, Pending, Stream, Writer, owned_id};
 use super::{is, no_key_or_group, quoted};
-use crate::commands::memory;
 use crate::commands::reply::Reply;
-use crate::commands::state::State;
+use crate::commands::state::{State, memory};
 use crate::commands::types::collection::pass::Span;
 use crate::commands::types::strings::next;
 use crate::error::{CommandError, Outcome};

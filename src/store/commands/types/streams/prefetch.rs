@@ -2,8 +2,8 @@
 
 use super::id::Id;
 use super::layout::{CONSUMERS, ENTRIES, GROUPS, NAMES, OWNED, PENDING};
-use crate::commands::prefetch::{Plan, count_option};
 use crate::commands::types::collection::args::is;
+use crate::commands::types::prefetch::{Plan, count_option};
 use crate::table::collection::{Key, Reader, Tree};
 use quorate_resp::Op;
 use quorate_resp::batch::Command;

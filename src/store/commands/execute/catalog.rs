@@ -12,7 +12,7 @@
 //! They are not [`Op`](quorate_resp::Op)s. A transaction that contains one is discarded, like any with an unknown opcode.
 
 use crate::CommandError;
-use crate::commands::execute::write_error;
+use crate::commands::reply::write_error;
 use crate::commands::resize::target;
 use crate::commands::state::State;
 use crate::routing::{CONFLICT, FIND, GET, IMPORT, MEASURE, Routing, SET};
@@ -21,7 +21,7 @@ use crate::table::record::Record;
 use crate::table::usage;
 use quorate_catalog::change::EXAMPLE_BYTES_MAX;
 use quorate_catalog::{Catalog, Class, SLOTS, key_slot};
-use quorate_core::base::{GROUP_ONE, GroupId, level};
+use quorate_core::base::{GROUP_ONE, GroupId};
 use quorate_core::crypto::{ClusterId, VerifyingKey};
 use quorate_core::machine::Replies;
 use quorate_resp::batch::Frame;
@@ -74,22 +74,6 @@ enum Answer<'a> {
     Bucket(usize),
 }
 
-/// The internal command that is the whole of `batch`, if the feature level allows it.
-#[inline]
-pub(crate) fn only_in(batch: &[u8], level: u64) -> Option<Frame<'_>> {
-    let level_min = match *batch.first()? {
-        IMPORT => level::METERING,
-        GET..=FIND => level::GROUPS,
-        MEASURE => level::CAPACITY,
-        _ => return None,
-    };
-    if level < level_min {
-        return None;
-    }
-    let mut frames = quorate_resp::batch::Frames::new(batch);
-    frames.next().filter(|_| frames.is_clean())
-}
-
 impl Internal<'_> {
     #[cold]
     pub fn execute(&self, state: &mut State, replies: Option<&mut Replies>) {
@@ -137,7 +121,7 @@ impl Internal<'_> {
             && !is_source(&next)
             && !next.is_owner(next.default_class())
         {
-            super::named::records::flush_others(state);
+            crate::commands::system::named::records::flush_others(state);
             crate::commands::search::reload(state);
         }
         let fences = Routing::of(&next, next.default_class());

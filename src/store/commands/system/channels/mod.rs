@@ -4,14 +4,12 @@
 
 pub(crate) mod waiters;
 
-pub(crate) use quorate_resp::events::{Class, Events};
-
-use super::reply::Reply;
-use super::state::State;
-use super::system::named::records;
-use super::types::blob::Value;
-use super::types::streams;
-use super::types::strings::next;
+use super::named::records;
+use crate::commands::reply::Reply;
+use crate::commands::state::State;
+use crate::commands::types::blob::Value;
+use crate::commands::types::streams;
+use crate::commands::types::strings::next;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::integer;
 use quorate_core::base::level;
@@ -19,8 +17,8 @@ use quorate_resp::Op;
 use quorate_resp::batch::{Args, Command};
 use quorate_resp::command::Flags;
 use quorate_resp::events::{
-    MESSAGE_BYTES_MAX, PEEK_AWAITED, PEEK_CONTENTION, PEEK_ENTRIES, PEEK_GROUP, PEEK_IDS, PEEK_NEWEST_CLIENT,
-    PEEK_TIME, RelayHeader,
+    Class, MESSAGE_BYTES_MAX, PEEK_AWAITED, PEEK_CONTENTION, PEEK_ENTRIES, PEEK_GROUP, PEEK_IDS,
+    PEEK_NEWEST_CLIENT, PEEK_TIME, RelayHeader,
 };
 use quorate_resp::named::Name;
 use quorate_resp::waiting::{

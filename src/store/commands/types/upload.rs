@@ -3,11 +3,11 @@
 //! Each large value has chunks of its own, which the command then stores by reference. The rest of the command is joined from its chunks.
 //! An upload is a hidden record that expires [`LEASE_MS`] after its last chunk, so a front end that fails leaves nothing behind.
 
-use super::execute::{execute, refuse};
-use super::reply::Reply;
-use super::state::State;
-use super::types::blob::{self, CHUNK_BYTES};
-use super::types::strings::next;
+use super::blob::{self, CHUNK_BYTES};
+use super::strings::next;
+use crate::commands::reply::{Reply, refuse};
+use crate::commands::state::memory::CHUNK_OVERHEAD;
+use crate::commands::state::{Executor, State};
 use crate::error::{CommandError, Outcome};
 use crate::table::chunks::{PREFIX, UPLOAD};
 use quorate_core::base::{Stamp, level};
@@ -24,8 +24,6 @@ pub(crate) const LEASE_MS: u64 = 10_000;
 const STAGED_BYTES_MAX: u64 = 1 << 30;
 /// The chunks of one upload. A value of just over a chunk takes two.
 const CHUNKS_MAX: usize = 2 * (LARGE_VALUE_BYTES_MAX + STAGED_COMMAND_BYTES_MAX) / CHUNK_BYTES + 1;
-/// What a chunk adds to the store beside its bytes, at most.
-const CHUNK_OVERHEAD: u64 = 256;
 
 /// The origin is part of the key, so that no node can add to the upload of another.
 fn key_of(state: &State, id: &[u8]) -> Result<Vec<u8>, CommandError> {
@@ -81,11 +79,6 @@ fn add_chunk(state: &mut State, key: &[u8], index: usize, bytes: &[u8]) -> Outco
     Ok(())
 }
 
-/// At least the logical bytes of all unfinished uploads.
-pub(crate) fn staged_weight(state: &State) -> u64 {
-    state.table.blobs().staged_bytes() + CHUNK_OVERHEAD * state.table.blobs().staged_chunks()
-}
-
 /// Stages a chunk of a transaction's message. A full store takes it too, because the transaction may have begun elsewhere.
 pub(crate) fn add_to_message(state: &mut State, id: &[u8], index: u32, bytes: &[u8]) -> Outcome {
     let (key, memory_max) = (key_of(state, id)?, std::mem::take(&mut state.entry.memory_max));
@@ -106,7 +99,7 @@ pub(crate) fn take_message(state: &mut State, id: &[u8]) -> Option<Vec<u8>> {
 
 /// STAGED upload body fingerprint: runs the command and appends its reply, like `execute`.
 #[inline(never)]
-pub(crate) fn run(state: &mut State, staged: &Command<'_>, replies: Option<&mut Replies>) {
+pub(crate) fn run(state: &mut State, staged: &Command<'_>, replies: Option<&mut Replies>, execute: Executor) {
     state.entry.upload = staged.args().next().and_then(|id| key_of(state, id).ok());
     let outcome = take(state, staged.args()).and_then(|(body, fingerprint)| {
         let mut frames = Frames::new(&body);
@@ -136,12 +129,6 @@ pub(crate) fn run(state: &mut State, staged: &Command<'_>, replies: Option<&mut 
     if let Some(key) = state.entry.upload.take() {
         state.remove(&key);
     }
-}
-
-/// The chunks of the staged command that is running, if any.
-pub(crate) fn running_chunks(state: &State) -> Reference<'_> {
-    let stored = state.entry.upload.as_ref().and_then(|key| state.look_string(key).ok().flatten());
-    stored.and_then(Reference::parse).unwrap_or_default()
 }
 
 /// The command that a later `STAGED` is likely to run. The origin of its entry is not known yet, so no result may depend on this.

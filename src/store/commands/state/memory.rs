@@ -3,13 +3,18 @@
 //! From feature level 4 on, a model reserves the memory of its future rounds, so that other keys cannot stop its training. Commands that
 //! Redis allows in a full store may pass the limit by a margin. Changing these rules needs a new feature level.
 
-use super::state::State;
+use super::State;
 use crate::error::Outcome;
 use crate::table::timers::Reservation;
 use quorate_core::base::level;
+use quorate_core::limits::MIB;
+use quorate_resp::Op;
+use quorate_resp::blob::Reference;
 
 /// The margin is a quarter of the limit, and this many bytes more.
 const MARGIN_BYTES: u64 = 16 << 20;
+/// What a chunk adds to the store beside its bytes, at most.
+pub(crate) const CHUNK_OVERHEAD: u64 = 256;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Limit {
@@ -48,4 +53,27 @@ pub(crate) fn admit_within_margin(state: &State, growth: u64) -> Outcome {
         Some(_) => Err(state.out_of_memory()),
         None => Ok(()),
     }
+}
+
+/// A limit plus its overdraft. Changing it needs a new feature level.
+pub(crate) fn overdrawn(limit: u64) -> u64 {
+    limit.saturating_add((limit / 8).min(64 * MIB as u64))
+}
+
+/// At least the logical bytes of all unfinished uploads.
+pub(crate) fn staged_weight(state: &State) -> u64 {
+    state.table.blobs().staged_bytes() + CHUNK_OVERHEAD * state.table.blobs().staged_chunks()
+}
+
+/// The chunks of the staged command that is running, if any.
+pub(crate) fn running_chunks(state: &State) -> Reference<'_> {
+    let stored = state.entry.upload.as_ref().and_then(|key| state.look_string(key).ok().flatten());
+    stored.and_then(Reference::parse).unwrap_or_default()
+}
+
+/// Whether a command builds a collection from whole others.
+#[inline]
+pub(crate) fn stores_result(op: Op) -> bool {
+    use Op::*;
+    matches!(op, Sunionstore | Sinterstore | Sdiffstore | Zunionstore | Zinterstore | Zdiffstore)
 }

@@ -1,17 +1,16 @@
 //! `DUMP` and `RESTORE`, and the values of an export, in Redis's serialization (`resp::rdb`).
 
-use super::reply::Reply;
-use super::state::State;
-use super::system::quota;
-use super::types::blob::{Builder, Value};
-use super::types::collection::args::{at_least, is};
-use super::types::crdt::Execute;
-use super::types::hashes::deadlines::Expiring;
-use super::types::hashes::{self, Hash};
-use super::types::sorted_sets::score;
-use super::types::{json, streams};
-use super::work::WORK_MAX;
+use crate::commands::reply::Reply;
+use crate::commands::state::{State, quota};
+use crate::commands::types::blob::{Builder, Value};
+use crate::commands::types::collection::args::{at_least, is};
+use crate::commands::types::crdt::Execute;
+use crate::commands::types::hashes::deadlines::Expiring;
+use crate::commands::types::hashes::{self, Hash};
+use crate::commands::types::sorted_sets::score;
 use crate::commands::types::strings::next;
+use crate::commands::types::{json, streams};
+use crate::commands::work::WORK_MAX;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::integer;
 use crate::table::Table;
@@ -274,7 +273,7 @@ fn decode(state: &State, payload: &[u8]) -> Result<Vec<Piece>, CommandError> {
 
 /// Finds every reason to refuse a piece, and moves its large values into chunks. Unused chunks are freed after the command.
 fn prepare(state: &mut State, piece: &mut Piece) -> Outcome {
-    let max = super::keys::name_bytes_max(state.level);
+    let max = crate::commands::types::blob::name_bytes_max(state.level);
     let check_name = |name: &[u8]| match name.len() {
         len if len <= max => Ok(()),
         len => Err(CommandError::limit(format!(

@@ -5,17 +5,15 @@
 //!
 //! All replicas must stop the same ones. So each runs the reads too and makes the whole reply, apart from the batch's other replies.
 
-use super::execute::write_error;
-use super::reply::Reserve;
-use super::search;
-use super::state::State;
-use super::types::blob::Value;
-use super::types::crdt;
+use crate::commands::reply::{Reserve, write_error};
+use crate::commands::search::Savepoint;
+use crate::commands::state::State;
+use crate::commands::state::atomic::Atomic;
+use crate::commands::types::blob::Value;
 use crate::error::CommandError;
 use crate::table::format::LENGTH_MAX;
-use crate::table::undo;
 use quorate_core::base::Prng;
-use quorate_core::limits::{BATCH_REPLIES_MAX, REPLY_BYTES_MAX};
+use quorate_core::limits::BATCH_REPLIES_MAX;
 use quorate_core::machine::Replies;
 use quorate_resp::Op;
 use quorate_resp::batch::{Command, FLAGS_CONNECTION, write_frame};
@@ -28,67 +26,6 @@ use std::borrow::Cow;
 pub(crate) const DEFERRED_BYTES_MAX: usize = LENGTH_MAX;
 /// The buffer for replies keeps at most this much memory.
 const KEPT_BYTES_MAX: usize = 64 << 10;
-
-/// The running transaction or script.
-#[derive(Default)]
-pub(crate) struct Atomic {
-    /// Whether a limit that refuses a command stops it.
-    pub is_active: bool,
-    /// Why it was stopped.
-    pub stop: Option<CommandError>,
-    /// Whether it has run a write. A transaction always counts as such.
-    pub has_written: bool,
-    /// The group is finding out whether its share of a transaction across partitions fits.
-    pub is_rehearsal: bool,
-    /// During a tentative step: its writes, each a frame `Verb::Run [seed u64] [command]`.
-    pub writes: Option<Vec<u8>>,
-    replies: Replies,
-}
-
-/// A state to which records, watches, indexes and events can return.
-#[must_use]
-pub(crate) struct Savepoint {
-    pub table: undo::Savepoint,
-    events: (usize, bool),
-    index_generation: u64,
-    crdt: Option<Box<crdt::Savepoint>>,
-}
-
-impl Savepoint {
-    #[inline]
-    pub fn new(state: &mut State) -> Savepoint {
-        let events = &state.local.events;
-        Savepoint {
-            events: (events.position(), events.has_lost()),
-            index_generation: state.local.search.generation,
-            crdt: state.crdt.as_ref().map(|replica| replica.savepoint()),
-            table: state.table.savepoint(),
-        }
-    }
-
-    #[cold]
-    pub fn undo(self, state: &mut State) {
-        let has_changes = state.table.has_changes_since(&self.table);
-        state.table.undo_changes(self.table);
-        state.local.events.truncate(self.events.0, self.events.1);
-        self.crdt.into_iter().for_each(|savepoint| savepoint.undo(state, has_changes));
-        search::after_undo(state, state.local.search.generation != self.index_generation);
-    }
-}
-
-/// Stops the running transaction or script if this is the first refusal by a limit.
-#[cold]
-pub(crate) fn note_error(state: &mut State, error: &CommandError) {
-    use CommandError::{RepliesTooLong, ReplyLost, ReplyTooLong};
-    let atomic = &mut state.entry.atomic;
-    if atomic.is_active && atomic.stop.is_none() && error.is_limit() {
-        atomic.stop = Some(match error {
-            // It shares its space with no other command, so a retry would not help.
-            RepliesTooLong { .. } | ReplyLost { .. } => ReplyTooLong { limit: REPLY_BYTES_MAX },
-            _ => error.clone(),
-        });
-    }
-}
 
 /// Runs a transaction or a script, and appends its reply to `replies.bytes`. `body` makes that reply.
 #[inline]

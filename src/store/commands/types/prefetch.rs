@@ -2,10 +2,8 @@
 //!
 //! It changes no result. What it misses is read while the command waits, and what it fetches in vain is dropped.
 
-use super::carry;
-use super::resize::target::joined_parts;
-use super::types::collection::args;
-use super::types::{hashes, sorted_sets, streams, strings};
+use super::collection::args;
+use super::{carry, hashes, sorted_sets, streams, strings};
 use crate::numbers::{integer, parse_i64};
 use crate::table::chunks::chunk_key;
 use crate::table::collection::{Key, Reader, TREES_MAX, Tree, Type as CollectionType};
@@ -89,12 +87,10 @@ impl<'t> Plan<'t> {
         }
     }
 
-    /// A piece of a resize.
-    pub fn add_piece(&mut self, piece: &[u8]) {
+    /// The operations in a piece of a resize, and the staged chunks that they join.
+    pub fn add_piece(&mut self, operations: &[u8], joined: Vec<Part>) {
         (self.is_write, self.is_simple) = (true, false);
-        let mut args = Frames::new(piece).take(1).flat_map(|frame| frame.args());
-        let Some((header, operations)) = args.next().zip(args.next()) else { return };
-        self.add_chunks(joined_parts(self.table, header, operations).into_iter().flatten());
+        self.add_chunks(joined.into_iter());
         for (key, [tree, rank, removed]) in Frames::new(operations).filter_map(|it| carry::splice_of(&it)) {
             let place = self.table.place(key);
             let Some(record) = self.table.peek(place, key) else { continue };

@@ -3,14 +3,14 @@
 //! A deadline is wall-clock time in milliseconds, taken from the stamp of the entry that sets it, so all replicas agree. At that
 //! stamp the key is gone.
 
-use super::channels::Class;
-use super::reply::Reply;
-use super::state::State;
+use crate::commands::reply::Reply;
+use crate::commands::state::State;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::integer;
 use quorate_core::base::{Stamp, level};
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
+use quorate_resp::events::Class;
 
 /// How a number in an option gives a deadline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -157,7 +157,7 @@ pub(crate) fn ttl(state: &State, op: Op, mut args: Args<'_>, reply: &mut Reply<'
 pub(crate) fn persist(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = args.next().ok_or(CommandError::Syntax)?;
     #[cfg(feature = "canaries")]
-    super::canary::strike(key);
+    crate::commands::canary::strike(key);
     let (place, found) = state.settle_unread(key);
     let had = found.is_some_and(|r| r.deadline() != Stamp::ZERO);
     if had {

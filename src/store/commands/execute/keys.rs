@@ -1,15 +1,14 @@
 //! Commands on keys of any type.
 
-use super::channels::Class;
-use super::reply::Reply;
-use super::state::State;
-use super::system::acl::scope::is_listed;
-use super::system::named::records::flush_others;
-use super::types::collection::args::is;
-use super::types::collection::pass::{self, Span, Subject};
-use super::types::model;
-use super::types::strings::next;
-use super::{memory, search, work};
+use crate::commands::reply::Reply;
+use crate::commands::state::access::is_listed;
+use crate::commands::state::{State, memory};
+use crate::commands::system::named::records::flush_others;
+use crate::commands::types::collection::args::is;
+use crate::commands::types::collection::pass::{self, Span, Subject};
+use crate::commands::types::model;
+use crate::commands::types::strings::next;
+use crate::commands::{search, work};
 use crate::error::{CommandError, Outcome};
 use crate::numbers::integer;
 use crate::table::bucket::Bucket;
@@ -22,18 +21,13 @@ use crate::table::{Table, in_order};
 use quorate_core::base::Prng;
 use quorate_core::base::bounds::SMALL_MAX;
 use quorate_core::base::level;
-use quorate_core::limits::{ARGUMENT_BYTES_MAX, BULK_BYTES_MAX};
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
 use quorate_resp::blob::Reference;
 use quorate_resp::database;
+use quorate_resp::events::Class;
 use std::borrow::Cow;
 use std::cell::Cell;
-
-/// The longest key, field or member in a script's call or a `RESTORE` payload.
-pub(crate) fn name_bytes_max(level: u64) -> usize {
-    if level < level::CAPACITY { BULK_BYTES_MAX } else { ARGUMENT_BYTES_MAX }
-}
 
 /// DEL key..., UNLINK key...: large values are dropped in later steps either way.
 pub(crate) fn del(state: &mut State, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
@@ -303,14 +297,14 @@ pub(crate) fn flush(
         state.measure(state.table.bucket_count() as u64 / 4);
     }
     flush_others(state);
-    super::search::reload(state);
+    crate::commands::search::reload(state);
     reply.ok();
     Ok(())
 }
 
 fn flush_one(state: &mut State, only: u8) {
     if only == 0 {
-        super::search::drop_all(state);
+        crate::commands::search::drop_all(state);
     }
     if state.table.keys_of(only) == 0 {
         return;

@@ -6,14 +6,14 @@
 //! For HSCAN of a large hash that is not yet a collection, the cursor falls from the number of fields to 0: a removal moves a
 //! field downwards only, so what has not been returned stays below the cursor (`fields` says how removal moves).
 
-use super::reply::Reply;
-use super::state::State;
-use super::system::acl::scope::is_listed;
-use super::types::collection::pass::{self, Marks, Span, Subject};
-use super::types::hashes::deadlines::Expiring;
-use super::types::hashes::{self, Hash};
-use super::types::sorted_sets::score;
-use super::types::strings::next;
+use super::collection::pass::{self, Marks, Span, Subject};
+use super::hashes::deadlines::Expiring;
+use super::hashes::{self, Hash};
+use super::sorted_sets::score;
+use super::strings::next;
+use crate::commands::reply::Reply;
+use crate::commands::state::State;
+use crate::commands::state::access::is_listed;
 use crate::error::{CommandError, Outcome};
 use crate::numbers::{DIGITS_MAX, decimal, integer};
 use crate::table::collection::{Key, Type};
@@ -185,7 +185,7 @@ pub(crate) fn hscan(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>
 pub(crate) fn members(state: &mut State, kind: Type, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = next(&mut args)?;
     let cursor = parse_cursor(next(&mut args)?)?;
-    if super::types::collection::read(state, key, kind)?.is_none() {
+    if super::collection::read(state, key, kind)?.is_none() {
         header(reply, 0, 0);
         return Ok(());
     }

@@ -1,8 +1,17 @@
 //! What commands work on: the records, the context of the running entry, and the replica's local caches.
+//!
+//! - `access`, `quota`: the running command's user. `share`: the keys that the group owns.
+//! - `memory`, `eviction`: whether a write fits. `atomic`, `scripts`, `replay`: the running transaction or script.
 
-use super::channels::{Class, Events};
-use super::eviction;
-use super::memory::Limit;
+pub(crate) mod access;
+pub(crate) mod atomic;
+pub(crate) mod eviction;
+pub(crate) mod memory;
+pub(crate) mod quota;
+pub(crate) mod replay;
+pub(crate) mod scripts;
+pub(crate) mod share;
+
 use super::reply::Reserve;
 use crate::error::CommandError;
 use crate::routing::Routing;
@@ -11,13 +20,19 @@ use crate::table::fields::Fields;
 use crate::table::hidden::is_hidden;
 use crate::table::record::{Kind, Record, View};
 use crate::table::{Place, Table};
+use memory::Limit;
 use quorate_core::base::{GroupId, Origin, Prng, Stamp, level};
+use quorate_core::machine::Replies;
 use quorate_resp::Op;
 use quorate_resp::batch::{Command, may_pass_limit};
 use quorate_resp::blob::Reference;
 use quorate_resp::coordination::locks::{self, Locks};
+use quorate_resp::events::{Class, Events};
 use quorate_resp::statistics::Count;
 use std::cell::Cell;
+
+/// Runs one command and appends its reply. Scripts and commands that wrap others get it as an argument, because they lie below `execute`.
+pub(crate) type Executor = fn(&mut State, &Command<'_>, Option<&mut Replies>);
 
 /// The records at a moment of the log, and what follows from them. Snapshots and digests cover all of it but `entry` and `local`.
 pub(crate) struct State {
@@ -25,7 +40,7 @@ pub(crate) struct State {
     pub table: Table,
     pub routing: Routing,
     /// The keys that the group owns, if not all. It follows from the group's class.
-    pub share: Option<super::scripts::Share>,
+    pub share: Option<share::Share>,
     /// The time of the last applied entry. A record whose deadline it has reached cannot be seen.
     pub now: Stamp,
     /// The feature level in force. The applier supplies it with each batch.
@@ -63,9 +78,9 @@ pub(crate) struct EntryContext {
     pub staged: Option<u64>,
     pub upload: Option<Vec<u8>>,
     /// The rules of the running command's user.
-    pub access: super::system::acl::Access,
+    pub access: access::Access,
     pub mode: Mode,
-    pub atomic: super::atomic::Atomic,
+    pub atomic: atomic::Atomic,
     /// The locks of other transactions, while commands with undeclared keys run beside them.
     pub held_locks: Vec<Locks>,
 }
@@ -76,7 +91,7 @@ pub(crate) struct LocalCaches {
     /// The compiled sandbox of scripts, once one has run.
     pub sandbox: Option<Vec<u8>>,
     /// Set while an entry runs that a damaged value would undo.
-    pub original_scripts: Option<super::scripts::cache::Original>,
+    pub original_scripts: Option<scripts::Original>,
     /// The contents of the indexes.
     pub search: super::search::Search,
     /// The aggregation in progress.
@@ -127,7 +142,7 @@ pub(crate) enum Mode {
     LookUp,
     /// `ONCE` records this reply instead of running its command.
     Record(Vec<u8>),
-    Script(Box<super::scripts::Replay>),
+    Script(Box<replay::Replay>),
 }
 
 impl State {

@@ -1,16 +1,15 @@
 //! `WATCH` and `EXEC`. The front queues the commands after `MULTI` and sends them as one `EXEC` (`resp::transaction`).
 
-use super::execute::{answer_counted, write_error};
-use super::reply::{Reply, Reserve};
-use super::state::{Mode, State};
-use super::system::acl::author;
-use super::system::named::records;
-use super::system::quota;
-use super::types::blob::{self, collect};
-use super::types::hashes::deadlines::next_expiry;
-use super::types::strings::next;
-use super::work::{self, Cost};
-use super::{atomic, eviction};
+use super::{answer_counted, atomic, estimate};
+use crate::commands::reply::{Reply, Reserve, write_error};
+use crate::commands::state::memory::stores_result;
+use crate::commands::state::{Mode, State, eviction, quota};
+use crate::commands::system::acl::author;
+use crate::commands::system::named::records;
+use crate::commands::types::blob::{self, collect};
+use crate::commands::types::hashes::deadlines::next_expiry;
+use crate::commands::types::strings::next;
+use crate::commands::work::Cost;
 use crate::error::{CommandError, Outcome};
 use crate::table::record::Record;
 use quorate_core::base::{Prng, SortedMap, level};
@@ -224,7 +223,7 @@ fn admit<'a>(state: &mut State, mut args: Args<'a>) -> Result<Option<Frames<'a>>
     if is_unchanged {
         let level = state.level;
         state.entry.reserve.admit_transaction(level)?;
-        work::charge_all(state, steps.clone().filter_map(|step| step.command_at(level)))?;
+        estimate::charge_all(state, steps.clone().filter_map(|step| step.command_at(level)))?;
     }
     Ok(is_unchanged.then_some(steps))
 }
@@ -248,7 +247,7 @@ fn grows_with_data(op: Op) -> bool {
             | Xautoclaim
             | ModelCreate
             | ModelPush
-    ) || work::stores_result(op)
+    ) || stores_result(op)
         || Cost::of(op) == Cost::Metered
 }
 

@@ -1,14 +1,26 @@
 //! From a command in a batch to the function that carries it out.
+//!
+//! - `keys`, `dump`: commands on keys of any type. `transaction`: `WATCH` and `EXEC`. `catalog`: the internal commands on groups.
+//! - `atomic`: all or nothing. `estimate`: the work of a command before it runs. `eviction`: a class as a cache.
 
-use super::channels::{Class, atomically};
+pub(crate) mod atomic;
+pub(crate) mod catalog;
+pub(crate) mod dump;
+mod estimate;
+pub(crate) mod eviction;
+pub(crate) mod keys;
+pub(crate) mod transaction;
+
 use super::reply::Reply;
 use super::state::{EntryContext, LocalCaches, Mode, State};
 use super::system::acl::author;
 use super::system::acl::scope::metered;
+use super::system::channels::atomically;
 use super::system::{balance, named};
-use super::types::{blob, hashes, model, strings};
+use super::types::{blob, expiry, hashes, model, scan, strings, upload};
 use super::work::{self, Cost};
-use super::{atomic, expiry, keys, scan, transaction, upload};
+use crate::commands::reply::write_error;
+use crate::commands::state::atomic::note_error;
 use crate::error::{CommandError, Outcome};
 use crate::table::hidden::is_hidden;
 use quorate_core::base::{Stamp, level};
@@ -18,7 +30,8 @@ use quorate_resp::batch::{Args, Command};
 use quorate_resp::blob::is_reference;
 use quorate_resp::command::Group;
 use quorate_resp::database;
-use quorate_resp::reply::{Version, Writer};
+use quorate_resp::events::Class;
+use quorate_resp::reply::Version;
 use quorate_resp::{Op, skip};
 
 /// A read may prepare this much before it notices that its reply has no space left.
@@ -27,11 +40,11 @@ const DISCARDED_REPLY_WORK: u64 = 16 << 10;
 /// Carries a command out. With `replies` its own is appended there.
 pub(crate) fn execute(state: &mut State, command: &Command<'_>, mut replies: Option<&mut Replies>) {
     match command.op {
-        Op::Staged => return upload::run(state, command, replies),
+        Op::Staged => return upload::run(state, command, replies, execute),
         Op::Exec => atomically(state, |state| transaction::exec(state, command, replies.as_deref_mut())),
         Op::Eval | Op::Evalsha => run_script(state, command, replies.as_deref_mut()),
-        Op::Once => named::once(state, command, replies.as_deref_mut()),
-        Op::Deferred => super::system::deferred::run(state, command, replies.as_deref_mut()),
+        Op::Once => named::once(state, command, replies.as_deref_mut(), execute),
+        Op::Deferred => super::system::deferred::run(state, command, replies.as_deref_mut(), execute),
         _ => answer_counted(state, command, replies.as_deref_mut(), None),
     }
     if let Some(replies) = replies {
@@ -179,7 +192,7 @@ fn answer_write(
     is_step: bool,
 ) {
     let before = state.entry.work;
-    match work::begin(state, command, is_step) {
+    match estimate::begin(state, command, is_step) {
         Ok(()) => answer(state, command, replies, limit),
         Err(error) => replies.into_iter().for_each(|replies| fail(state, replies, &error)),
     }
@@ -222,19 +235,8 @@ fn answer(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies
 /// A command of a transaction or script that can be stopped always has a reply, so none of its errors misses this.
 #[cold]
 fn fail(state: &mut State, replies: &mut Replies, error: &CommandError) {
-    atomic::note_error(state, error);
+    note_error(state, error);
     write_error(replies, error);
-}
-
-/// Replies with an error.
-pub(crate) fn refuse(replies: &mut Replies, error: &CommandError) {
-    write_error(replies, error);
-    replies.ends.push(replies.bytes.len() as u32);
-}
-
-/// An error has the same bytes in RESP2 and RESP3.
-pub(crate) fn write_error(replies: &mut Replies, error: &CommandError) {
-    Writer::new(&mut replies.bytes, Version::Resp2).error(&error.to_string());
 }
 
 #[inline(always)]
@@ -248,7 +250,7 @@ fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outco
     named::records::admit(state, command)?;
     blob::admit(state, command)?;
     if state.entry.access.scope.is_some() {
-        super::system::quota::admit(state, command)?;
+        super::state::quota::admit(state, command)?;
     }
     if state.is_full_for(command) {
         return Err(state.out_of_memory());
@@ -257,7 +259,7 @@ fn run(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> Outco
         atomic::note_write(state, command)?;
     }
     if state.entry.eviction.follows_use && !op.is_read() {
-        super::eviction::note_use(state, command);
+        eviction::note_use(state, command);
     }
     if state.crdt.is_some() {
         return super::types::crdt::run(state, command, reply, dispatch);
@@ -342,14 +344,14 @@ fn run_rare(state: &mut State, command: &Command<'_>, reply: &mut Reply<'_>) -> 
         }
         Op::Move => keys::move_key(state, args, reply),
         Op::Memory => keys::memory(state, args, reply),
-        Op::Dump => super::dump::dump(state, args, reply),
-        Op::Restore => super::dump::restore(state, args, reply, dispatch),
+        Op::Dump => dump::dump(state, args, reply),
+        Op::Restore => dump::restore(state, args, reply, dispatch),
         Op::FtCreate if database != 0 => {
             Err(CommandError::text("ERR Cannot create index on db != 0; select database 0"))
         }
         Op::Keyversion => super::system::deferred::keyversion(state, args, reply),
-        Op::Peek => super::channels::peek(state, args, reply),
-        Op::Relay => super::channels::relay(state, args, reply),
+        Op::Peek => super::system::channels::peek(state, args, reply),
+        Op::Relay => super::system::channels::relay(state, args, reply),
         Op::Users => super::system::acl::read(state, args, reply),
         Op::SetAcl => super::system::acl::change(state, args, reply),
         // The callers handle these, and a transaction cannot contain them.
@@ -372,13 +374,13 @@ fn run_group(state: &mut State, (op, database): (Op, u8), args: Args<'_>, reply:
         Group::SortedSet => super::types::sorted_sets::run(state, op, args, reply),
         Group::Transactions => Err(CommandError::Syntax),
         Group::Stream => super::types::streams::run(state, op, args, reply),
-        Group::Pubsub => super::channels::publish(state, op, args, reply),
+        Group::Pubsub => super::system::channels::publish(state, op, args, reply),
         Group::Connection | Group::Cluster => Err(CommandError::Syntax),
         Group::Search => metered(state, op, reply, |state, reply| super::search::run(state, op, args, reply)),
         Group::Hash => hashes::expiry::run(state, op, args, reply),
         Group::Generic | Group::String | Group::Server => Err(CommandError::Syntax),
         Group::Scripting => {
-            atomically(state, |state| super::scripts::run(state, (op, database), args, reply))
+            atomically(state, |state| super::scripts::run(state, (op, database), args, reply, execute))
         }
         Group::Json => super::types::json::run(state, op, args, reply),
     }

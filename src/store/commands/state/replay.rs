@@ -14,17 +14,17 @@ use quorate_resp::waiting::hash;
 
 pub(crate) struct Replay {
     /// What `TIME` returns in every partition.
-    pub(super) now: Stamp,
-    pub(super) seed: u64,
+    pub now: Stamp,
+    pub seed: u64,
     /// `None` in the first partition, which finds the script as usual.
-    pub(super) text: Option<Vec<u8>>,
-    pub(super) declared: SortedSet<Vec<u8>>,
+    pub text: Option<Vec<u8>>,
+    pub declared: SortedSet<Vec<u8>>,
     /// The replies to earlier calls, and how many bytes of them the script has got.
     replies: (Vec<u8>, usize),
     /// What this partition adds to the history. `None` if that is too long.
     added: Option<Vec<u8>>,
     /// The call that needs another partition.
-    pub(super) call: Option<Vec<u8>>,
+    pub call: Option<Vec<u8>>,
 }
 
 impl Replay {
@@ -42,19 +42,19 @@ impl Replay {
     }
 
     /// Begins the history. With the text in it, no eviction or `SCRIPT FLUSH` can stop the script halfway.
-    pub(super) fn begin(&mut self, text: &[u8]) {
+    pub fn begin(&mut self, text: &[u8]) {
         let mut out = Writer::new(self.added.insert(Vec::new()), Version::Resp2);
         out.integer(self.now.0 as i64);
         out.bulk(text);
     }
 
-    pub(super) fn next_reply(&mut self) -> Option<&[u8]> {
+    pub fn next_reply(&mut self) -> Option<&[u8]> {
         let (replies, given) = &mut self.replies;
         read::reply(&mut &replies[*given..]).inspect(|reply| *given += reply.len())
     }
 
     /// `None` stands for a reply that is too long to carry.
-    pub(super) fn add_reply(&mut self, reply: Option<Vec<u8>>) {
+    pub fn add_reply(&mut self, reply: Option<Vec<u8>>) {
         match (&mut self.added, reply) {
             (Some(added), Some(reply))
                 if self.replies.0.len() + added.len() + reply.len() <= CARRIED_BYTES_MAX =>

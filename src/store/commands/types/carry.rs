@@ -6,9 +6,9 @@
 //! splice  after the meta: [tree u64 · rank u64 · the entries to remove there u64]
 //! ```
 
-use super::state::State;
-use super::types::blob::{self, Builder, Value};
-use super::types::collection::editor::Editor;
+use super::blob::{self, Builder, Value};
+use super::collection::editor::Editor;
+use crate::commands::state::State;
 use crate::error::CommandError;
 use crate::table::Table;
 use crate::table::chunks::{PREFIX, UPLOAD};
@@ -37,17 +37,17 @@ fn write(out: &mut Vec<u8>, (opcode, flags): (u8, u8), args: &[Cow<'_, [u8]>]) {
 
 /// The forms of a large value: its bytes, or the number u32 of the staged chunks that hold them.
 const LARGE: u8 = 1;
-pub(super) const STAGED: u8 = 2;
+pub(crate) const STAGED: u8 = 2;
 /// The flag of a frame that changes the key instead of replacing it.
-pub(super) const SPLICE: u8 = 1;
+pub(crate) const SPLICE: u8 = 1;
 
-pub(super) fn header(form: u8, tree: usize, key: Key<'_>) -> [u8; 10] {
+pub(crate) fn header(form: u8, tree: usize, key: Key<'_>) -> [u8; 10] {
     let mut header = [form, tree as u8, 0, 0, 0, 0, 0, 0, 0, 0];
     header[2..].copy_from_slice(&key.order.to_le_bytes());
     header
 }
 
-pub(super) fn kind_and_meta(record: &Record) -> (u8, &[u8]) {
+pub(crate) fn kind_and_meta(record: &Record) -> (u8, &[u8]) {
     match record.view() {
         View::String(_) | View::Page(_) => (STRING, &[]),
         View::Hash(_) => (Kind::Hash as u8, &[]),
@@ -57,7 +57,7 @@ pub(super) fn kind_and_meta(record: &Record) -> (u8, &[u8]) {
 }
 
 /// The tree, the key and the stored value of each entry.
-pub(super) fn entries<'a>(
+pub(crate) fn entries<'a>(
     table: &'a Table,
     record: &'a Record,
 ) -> Box<dyn Iterator<Item = (usize, Key<'a>, &'a [u8])> + 'a> {
@@ -106,7 +106,7 @@ pub(crate) fn import<'a>(state: &mut State, keys: &'a [u8]) -> Vec<&'a [u8]> {
     Frames::new(keys).filter_map(|frame| import_key(state, &frame, &mut Vec::new())).collect()
 }
 
-pub(super) fn import_key<'a>(
+pub(crate) fn import_key<'a>(
     state: &mut State,
     frame: &Frame<'a>,
     staged: &mut Vec<Part>,
@@ -170,7 +170,7 @@ fn splice_numbers(mut bytes: &[u8]) -> [usize; 3] {
 }
 
 /// The key that a frame continues, with the tree, the rank and the number of entries that it removes there.
-pub(super) fn splice_of<'a>(frame: &Frame<'a>) -> Option<(&'a [u8], [usize; 3])> {
+pub(crate) fn splice_of<'a>(frame: &Frame<'a>) -> Option<(&'a [u8], [usize; 3])> {
     let mut args = frame.args();
     args.next().filter(|_| frame.flags == SPLICE).zip(args.nth(2).map(splice_numbers))
 }

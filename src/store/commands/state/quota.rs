@@ -2,10 +2,9 @@
 //!
 //! Keys have no owner, so it does not matter who wrote or deleted them. The front end enforces the other quotas.
 
-use crate::commands::memory::Limit;
-use crate::commands::scripts::{Share, overdrawn};
-use crate::commands::state::State;
-use crate::commands::upload::running_chunks;
+use super::State;
+use super::memory::{Limit, overdrawn, running_chunks};
+use super::share::Share;
 use crate::error::{CommandError, Outcome};
 use quorate_core::machine::Replies;
 use quorate_resp::acl::{Quota, User};

@@ -10,22 +10,19 @@
 //! chunks::PREFIX · r · number u32   CELLS times u32. LRU: the time of the last use. LFU: its period u16 · uses u16
 //! ```
 
-use super::memory::Limit;
-use super::scripts::{self, overdrawn};
-use super::state::State;
-use super::system::acl::author::Author;
-use super::types::blob::collect;
-use super::upload::staged_weight;
-use super::work::stores_result;
+use crate::commands::state::access::Author;
+use crate::commands::state::eviction::{Policy, counted, is_volatile};
+use crate::commands::state::memory::{Limit, staged_weight};
+use crate::commands::state::{State, scripts};
+use crate::commands::types::blob::collect;
 use crate::table::hidden::is_hidden;
 use crate::table::record::Record;
-use crate::table::{Place, chunks, in_order, usage};
-use quorate_core::base::{SortedSet, Stamp, level};
+use crate::table::{Place, chunks, in_order};
+use quorate_core::base::{Stamp, level};
 use quorate_core::limits::BATCH_BYTES_MAX;
-use quorate_core::machine::quota::Eviction::{self, *};
+use quorate_core::machine::quota::Eviction::*;
 use quorate_resp::Op;
 use quorate_resp::batch::{Command, Reader};
-use quorate_resp::blob::{Reference, mark_values};
 use quorate_resp::coordination::locks::{self, Locks};
 use quorate_resp::coordination::unnamed;
 use quorate_resp::events::Class;
@@ -45,22 +42,6 @@ const SAMPLED_MAX: usize = 256;
 const EXAMINED_MAX: usize = 32 << 10;
 /// The blocks of cells that an entry frees after the limit or the policy has changed.
 const FREED_MAX: usize = 1024;
-
-#[derive(Default)]
-pub(crate) struct Policy {
-    pub policy: Eviction,
-    /// The limit, while an entry of a cache runs; else 0.
-    pub bytes: u64,
-    /// Whether the running entry records the use of keys.
-    pub follows_use: bool,
-    /// Whether the running entry follows the rules of feature level 5.
-    pub checks_fit: bool,
-    /// Whether a script may pass the limit by its overdraft.
-    pub has_overdraft: bool,
-    /// When the entry began: the bytes of the hidden records, which are never evicted, and those of the uploads.
-    hidden_bytes: u64,
-    staged_bytes: u64,
-}
 
 impl Policy {
     fn blocks(&self) -> u64 {
@@ -148,75 +129,6 @@ fn worth(state: &State, place: Place, record: &Record) -> u64 {
     }
 }
 
-fn is_volatile(policy: Eviction) -> bool {
-    matches!(policy, VolatileLru | VolatileLfu | VolatileRandom | VolatileTtl)
-}
-
-/// The limit as it would be after every key that may go had gone.
-#[inline(never)]
-pub(crate) fn emptied(state: &State) -> Limit {
-    let Policy { bytes, hidden_bytes, has_overdraft, policy, .. } = state.entry.eviction;
-    let mut used = hidden_bytes;
-    if is_volatile(policy) {
-        // Keys that share chunks count them twice.
-        let lasting = state.table.usage().lasting().min(counted(state).saturating_sub(hidden_bytes));
-        used += lasting.saturating_sub(if has_overdraft { overdrawn(bytes) - bytes } else { 0 });
-    }
-    Limit { bytes, used, reserved: Default::default() }
-}
-
-/// The key that the command adds to, unless it replaces the value.
-fn extended_key<'a>(command: &Command<'a>) -> Option<&'a [u8]> {
-    use Op::*;
-    let replaces = match command.op {
-        Set | Setex | Psetex | Setnx | Getset | Mset | Msetnx | Restore | Copy | Rename | Renamenx => true,
-        Zrangestore | JsonMset => true,
-        // Its growth includes the offset.
-        Setrange => true,
-        JsonSet => matches!(command.args().nth(1), Some(b"$" | b".")),
-        op => stores_result(op),
-    };
-    command.keys().next().filter(|_| !replaces)
-}
-
-/// Whether commands that add `growth` bytes would not fit with their large values and the keys that they extend, whatever is evicted.
-#[inline(never)]
-pub(crate) fn never_fits<'a>(
-    state: &State,
-    growth: u64,
-    commands: impl IntoIterator<Item = Command<'a>>,
-) -> bool {
-    let (mut needed, mut seen) = (growth, SortedSet::new());
-    let mut commands = commands.into_iter().filter(|command| 0 < state.growth(command)).peekable();
-    while let Some(command) = commands.next() {
-        if state.entry.staged.is_some() {
-            let values = mark_values(command.op, command.args()).filter(|(_, is_value)| *is_value);
-            needed +=
-                values.filter_map(|(arg, _)| Reference::parse(arg)).map(|it| it.len() as u64).sum::<u64>();
-        }
-        let Some(key) = extended_key(&command).filter(|key| !seen.contains(key)) else { continue };
-        // `emptied` has counted the keys that cannot go.
-        let may_go =
-            |record: &&Record| !is_volatile(state.entry.eviction.policy) || record.deadline() != Stamp::ZERO;
-        let record = state.table.peek(state.table.place(key), key).filter(|it| !it.is_expired(state.now));
-        needed += record.filter(may_go).map_or(0, usage::size);
-        // A single command allocates nothing.
-        if commands.peek().is_some() {
-            seen.insert(key);
-        }
-    }
-    0 < growth && emptied(state).free(state.level) < needed
-}
-
-/// The bytes that evictions keep within the limit.
-fn counted(state: &State) -> u64 {
-    state.table.used_memory().saturating_sub(if state.entry.eviction.checks_fit {
-        staged_weight(state)
-    } else {
-        0
-    })
-}
-
 fn hidden_bytes(state: &State) -> u64 {
     let (uses, weight) = (&state.table.blobs().uses, |key: &[u8]| state.look(key).map_or(0, Record::weight));
     let blocks = uses.first().map_or(0, |key| weight(key)) * (1 + uses.len() as u64);
@@ -291,15 +203,15 @@ pub(crate) fn before_entry(state: &mut State, held: &[&Locks]) {
     if matches!(state.entry.access.author, Some(Author::Node)) {
         return;
     }
-    let never_evicts =
-        state.entry.eviction.policy == Never || state.entry.memory_max == super::system::quota::UNLIMITED;
+    let never_evicts = state.entry.eviction.policy == Never
+        || state.entry.memory_max == crate::commands::state::quota::UNLIMITED;
     state.entry.eviction.bytes = if never_evicts { 0 } else { state.entry.memory_max };
     state.entry.eviction.follows_use = 0 < state.entry.eviction.blocks();
     let end = block_key(state.entry.eviction.blocks() as u32);
     let unused = state.table.blobs().uses.iter().rev().take_while(|key| end[..] <= key[..]).take(FREED_MAX);
     Vec::from_iter(unused.cloned()).iter().for_each(|key| _ = state.remove(key));
     // The size of the indexes must be the same on all replicas.
-    super::search::begin_entry(state, &[]);
+    crate::commands::search::begin_entry(state, &[]);
     state.entry.eviction.checks_fit = 0 < state.entry.eviction.bytes && level::CAPACITY <= state.level;
     if state.entry.eviction.checks_fit {
         (state.entry.eviction.hidden_bytes, state.entry.eviction.staged_bytes) =
@@ -321,7 +233,7 @@ pub(crate) fn after_entry(state: &mut State, held: &[&Locks], entry_bytes: usize
     // Work that the entry has left expects its keys.
     if 0 < state.entry.eviction.bytes
         && !state.local.search.has_work()
-        && !super::types::model::has_work(state)
+        && !crate::commands::types::model::has_work(state)
     {
         let uploaded = state.entry.eviction.staged_bytes.saturating_sub(staged_weight(state)) as usize;
         evict(state, held, EXAMINED_MAX + entry_bytes + uploaded.min(BATCH_BYTES_MAX));

@@ -1,0 +1,70 @@
+//! [`Access`]: who runs the command, and under which rules. `system::acl` sets it up and enforces the rules.
+
+use super::State;
+use super::quota::MemoryQuota;
+use crate::table::record::Record;
+use quorate_resp::acl::{Budget, Listener, User, decode_list, decode_number};
+use std::sync::Arc;
+
+/// What the state machine keeps about users beside the record. No part of the state.
+#[derive(Default)]
+pub(crate) struct Access {
+    /// The rules for the running command, if it has any.
+    pub scope: Option<Box<Scope>>,
+    /// The last scope, kept so that a user's next command need not parse it again.
+    pub last: Option<Box<Scope>>,
+    pub listener: Option<Arc<dyn Listener>>,
+    /// Whether zero trust applies to the running entry, and what it leaves to the submitter.
+    pub is_guarded: bool,
+    pub author: Option<Author>,
+}
+
+/// `Access::author` is `None` where any write is allowed.
+pub(crate) enum Author {
+    Node,
+    /// A native client in a group that does not know its rules.
+    Unknown,
+    Client(Box<User>),
+}
+
+pub(crate) struct Scope {
+    pub encoded: Vec<u8>,
+    pub user: User,
+    pub memory: Option<MemoryQuota>,
+    /// A hash of the user's name.
+    pub fingerprint: u64,
+    /// Whether this replica replies, and so logs denials.
+    pub is_answered: bool,
+    /// That of the command which `metered` runs.
+    pub budget: Budget,
+}
+
+impl Scope {
+    pub fn decode(state: &State, encoded: &[u8]) -> Option<Box<Scope>> {
+        let mut list = decode_list(encoded)?;
+        let user = User::of_rules(std::str::from_utf8(list.next()?).ok()?, list)?;
+        let memory = MemoryQuota::of(&user, state.share.as_ref());
+        let fingerprint = decode_number(blake3::hash(user.name.as_bytes()).as_bytes());
+        Some(Box::new(Scope {
+            encoded: encoded.to_vec(),
+            user,
+            memory,
+            fingerprint,
+            is_answered: false,
+            budget: Budget::default(),
+        }))
+    }
+}
+
+/// Whether `SCAN`, `KEYS` and `RANDOMKEY` may return the record to the running command.
+#[inline]
+pub(crate) fn is_listed(state: &State, database: u8, record: &Record) -> bool {
+    record.is_listed(state.now)
+        && quorate_resp::database::split(record.key()).1 == database
+        && state
+            .entry
+            .access
+            .scope
+            .as_ref()
+            .is_none_or(|scope| scope.user.may_read(record.key(), &scope.budget))
+}

@@ -1,0 +1,36 @@
+//! [`Atomic`]: whether a limit has stopped the running transaction or script. `execute::atomic` then undoes it.
+
+use super::State;
+use crate::error::CommandError;
+use quorate_core::limits::REPLY_BYTES_MAX;
+use quorate_core::machine::Replies;
+
+/// The running transaction or script.
+#[derive(Default)]
+pub(crate) struct Atomic {
+    /// Whether a limit that refuses a command stops it.
+    pub is_active: bool,
+    /// Why it was stopped.
+    pub stop: Option<CommandError>,
+    /// Whether it has run a write. A transaction always counts as such.
+    pub has_written: bool,
+    /// The group is finding out whether its share of a transaction across partitions fits.
+    pub is_rehearsal: bool,
+    /// During a tentative step: its writes, each a frame `Verb::Run [seed u64] [command]`.
+    pub writes: Option<Vec<u8>>,
+    pub replies: Replies,
+}
+
+/// Stops the running transaction or script if this is the first refusal by a limit.
+#[cold]
+pub(crate) fn note_error(state: &mut State, error: &CommandError) {
+    use CommandError::{RepliesTooLong, ReplyLost, ReplyTooLong};
+    let atomic = &mut state.entry.atomic;
+    if atomic.is_active && atomic.stop.is_none() && error.is_limit() {
+        atomic.stop = Some(match error {
+            // It shares its space with no other command, so a retry would not help.
+            RepliesTooLong { .. } | ReplyLost { .. } => ReplyTooLong { limit: REPLY_BYTES_MAX },
+            _ => error.clone(),
+        });
+    }
+}

@@ -1,0 +1,32 @@
+//! The record of the loaded scripts, as flushes, evictions and undone entries need it. `commands::scripts::cache` has its format.
+
+use super::State;
+use crate::table::Table;
+use crate::table::chunks::PREFIX;
+use crate::table::record::Record;
+
+/// The key of the record that holds the loaded scripts.
+pub(crate) fn cache_key() -> Vec<u8> {
+    [&PREFIX[..], b"lua"].concat()
+}
+
+/// Savepoints do not undo what `EVAL` loads. So an entry that may be undone as a whole keeps the record's first version here.
+#[derive(Default)]
+pub(crate) struct Original(Option<Option<Record>>);
+
+impl Original {
+    /// Call it after the table has returned to the entry's savepoint.
+    pub fn restore(self, table: &mut Table) {
+        if let Some(record) = self.0 {
+            let place = table.place(&cache_key());
+            table.remove(place, &cache_key());
+            record.into_iter().for_each(|record| table.insert(place, record));
+        }
+    }
+}
+
+pub(crate) fn before_change(state: &mut State) {
+    if let Some(Original(record @ None)) = &mut state.local.original_scripts {
+        *record = Some(state.table.peek(state.table.place(&cache_key()), &cache_key()).cloned());
+    }
+}
