@@ -358,7 +358,11 @@ impl StateMachine for Keyspace {
             bytes => PURGED_PER_ENTRY + bytes / bytes_min,
         };
         let time = self.parts.frozen_time().unwrap_or(now);
-        self.state.purge(time, count(EXPIRING_BYTES_MIN));
+        if self.state.crdt.is_some() {
+            crdt::purge(&mut self.state, count(EXPIRING_BYTES_MIN));
+        } else {
+            self.state.purge(time, count(EXPIRING_BYTES_MIN));
+        }
         if 0 < self.state.table.field_deadlines().len() {
             fields::purge(&mut self.state, time, count(EXPIRING_FIELD_BYTES_MIN));
         }

@@ -382,6 +382,6 @@ fn run_group(state: &mut State, (op, database): (Op, u8), args: Args<'_>, reply:
         Group::Scripting => {
             atomically(state, |state| super::scripts::run(state, (op, database), args, reply, execute))
         }
-        Group::Json => super::types::json::run(state, op, args, reply),
+        Group::Json => super::types::json::run(state, op, args, reply, super::search::JSON_INDEXING),
     }
 }

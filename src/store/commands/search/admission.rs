@@ -161,13 +161,15 @@ pub(crate) fn admit_record(state: &State, from: &[u8], to: &[u8]) -> Outcome {
     })
 }
 
+pub(crate) const JSON_INDEXING: json::Indexing = json::Indexing { is_charged_for, admit: admit_json };
+
 /// Whether a write to this key must be admitted by an index.
-pub(crate) fn is_charged_for(state: &State, key: &[u8]) -> bool {
+fn is_charged_for(state: &State, key: &[u8]) -> bool {
     state.local.search.is_charged && state.local.search.coverage.of(key).next().is_some()
 }
 
 /// Admits JSON documents, each a key and its text as it is stored. `growth` is that of the records. On success the caller must store them.
-pub(crate) fn admit_json(state: &mut State, documents: &[(&[u8], Vec<u8>)], growth: u64) -> Outcome {
+fn admit_json(state: &mut State, documents: &[(&[u8], Vec<u8>)], growth: u64) -> Outcome {
     if !state.local.search.is_charged {
         return Ok(());
     }

@@ -66,7 +66,7 @@ use crate::table::Table;
 use crate::table::changes::Change;
 use crate::table::read_ahead::ReadAhead;
 use crate::values::{Readiness, Reads};
-pub(crate) use admission::{admit_json, admit_record, is_charged_for, run_charged};
+pub(crate) use admission::{JSON_INDEXING, admit_record, run_charged};
 pub(crate) use aliases::alias_target;
 pub(crate) use commands::{
     creating_commands, definitions, drop_all, prefixes_of, reload, replace_definition, restore, run,

@@ -192,11 +192,8 @@ impl State {
     pub fn measure(&self, work: u64) {
         self.entry.measured.set(self.entry.measured.get().saturating_add(work));
     }
-    /// Removes up to `count` records that had expired at `time`.
+    /// Removes up to `count` records that had expired at `time`. An eventual group needs `crdt::purge` instead.
     pub fn purge(&mut self, time: Stamp, count: usize) {
-        if self.crdt.is_some() {
-            return super::types::crdt::purge(self, count);
-        }
         let State { routing, table, local: LocalCaches { events, statistics, .. }, .. } = self;
         // The groups that replace a frozen one report its keys.
         table.purge(time, count, |key| {

@@ -5,6 +5,7 @@
 
 use super::parser::Dialect;
 use super::{Json, Path, level3};
+use crate::commands::state::State;
 use crate::commands::syntax;
 use crate::commands::work::WORK_MAX;
 use crate::error::{CommandError, Outcome};
@@ -21,8 +22,21 @@ const PATH_BYTE_WORK: usize = 4;
 /// The unit of `Reply::looked_at`.
 const LOOK_WORK: usize = 32;
 
+/// A key and its document's text, as it is stored.
+type KeyedText<'a> = (&'a [u8], Vec<u8>);
+
+/// How the search indexes charge for a write, between computing a document and storing it. `search` supplies the functions.
+#[derive(Clone, Copy)]
+pub(crate) struct Indexing {
+    /// Whether an index charges for the key.
+    pub is_charged_for: fn(&State, &[u8]) -> bool,
+    /// Admits documents whose records grow by this many bytes. On success the caller must store them.
+    pub admit: fn(&mut State, &[KeyedText<'_>], u64) -> Outcome,
+}
+
 pub(super) struct Cost {
     level: u64,
+    pub indexing: Indexing,
     pub visits: usize,
     /// The text that was put into documents, with every copy.
     pub added_bytes: usize,
@@ -37,8 +51,8 @@ fn container_work(text: &[u8]) -> usize {
 }
 
 impl Cost {
-    pub fn new(level: u64) -> Cost {
-        Cost { level, visits: 0, added_bytes: 0, parsed_bytes: 0, other_work: 0 }
+    pub fn new(level: u64, indexing: Indexing) -> Cost {
+        Cost { level, indexing, visits: 0, added_bytes: 0, parsed_bytes: 0, other_work: 0 }
     }
     /// What a write adds to the work of its entry.
     pub fn work(&self) -> u64 {

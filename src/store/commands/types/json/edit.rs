@@ -140,7 +140,7 @@ pub(super) fn run(
         state.entry.reserve.admit(each.clone().map(|result| bytes(result) + 24).sum(), state.level)?;
     }
     if 0 < changed {
-        store(state, key, document, event)?;
+        store(state, key, document, event, cost.indexing)?;
     }
     let write = |reply: &mut Reply<'_>, result: Option<&Edited>| match result {
         None | Some(Edited::Nothing) => reply.null(),

@@ -29,6 +29,7 @@ mod tests;
 mod value;
 mod write;
 
+pub(crate) use cost::Indexing;
 pub(crate) use path::Path;
 pub(crate) use select::VISITS_MAX;
 pub(crate) use value::Json;
@@ -54,8 +55,14 @@ use std::borrow::Cow;
 const DOCUMENT_BYTES_MAX: usize = 16 * MIB;
 const FIELD: &[u8] = b"json";
 
-pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
-    let mut cost = Cost::new(state.level);
+pub(crate) fn run(
+    state: &mut State,
+    op: Op,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+    indexing: Indexing,
+) -> Outcome {
+    let mut cost = Cost::new(state.level, indexing);
     if op.is_read() {
         let outcome = read::run(state, op, args, reply, &mut cost);
         reply.looked_at(cost.looks());

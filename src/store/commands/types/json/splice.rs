@@ -6,7 +6,6 @@ use super::scan::{Scan, Target};
 use super::value::DEPTH_MAX;
 use super::write::{Mode, check_size, sum};
 use super::{Cost, Dialect, FIELD, Json, Path, stored};
-use crate::commands::search;
 use crate::commands::state::State;
 use crate::commands::types::blob::{Builder, CHUNK_BYTES, Value};
 use crate::error::{CommandError, Outcome};
@@ -118,7 +117,7 @@ impl Site<'_> {
         if path.dialect == Dialect::Level3
             || !path.is_static()
             || DEPTH_MAX < path.segments.len() + depth
-            || search::is_charged_for(state, key)
+            || (cost.indexing.is_charged_for)(state, key)
         {
             return Ok(None);
         }

@@ -298,7 +298,7 @@ fn mset_applies_the_changes_of_each_key_in_order_or_none() {
 #[test]
 fn arguments_and_small_containers_count_as_work_from_level_4() {
     let text = r#"{"a":0},"#.repeat(1000);
-    let [mut old, mut new] = LEVELS.map(Cost::new);
+    let [mut old, mut new] = LEVELS.map(|level| Cost::new(level, crate::commands::search::JSON_INDEXING));
     for cost in [&mut old, &mut new] {
         cost.add_argument(text.as_bytes());
         cost.add_document(text.as_bytes()).unwrap();

@@ -5,10 +5,10 @@ use super::select::{Locations, count, follow};
 use super::splice::Site;
 use super::value::{DEPTH_MAX, Style, Text, too_deep};
 use super::{
-    Cost, DOCUMENT_BYTES_MAX, Dialect, FIELD, Json, Path, joined, last_path, load, no_key, no_path, stored,
+    Cost, DOCUMENT_BYTES_MAX, Dialect, FIELD, Indexing, Json, Path, joined, last_path, load, no_key, no_path,
+    stored,
 };
 use crate::commands::reply::Reply;
-use crate::commands::search;
 use crate::commands::state::State;
 use crate::commands::types::blob::{Builder, Value};
 use crate::commands::types::strings::next;
@@ -132,7 +132,11 @@ fn set(
         None => {
             let mut document = load_for(state, key, path, mode, cost)?;
             let is_set = put(&mut document, path, value, mode, cost)?;
-            document.filter(|_| is_set).map(|it| store(state, key, it, event)).transpose()?.is_some()
+            document
+                .filter(|_| is_set)
+                .map(|it| store(state, key, it, event, cost.indexing))
+                .transpose()?
+                .is_some()
         }
     };
     if is_set {
@@ -213,9 +217,9 @@ fn mset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut
     let texts = changed.map(|(key, rewrite)| (key, rewrite.text)).collect();
     let notify = |state: &mut State, key: &[u8]| state.notify(Class::Module, "json.mset", key);
     if dialect == Dialect::Level3 {
-        store_all(state, texts, notify)?;
+        store_all(state, texts, cost.indexing, notify)?;
     } else {
-        store_all(state, texts, |_, _| ())?;
+        store_all(state, texts, cost.indexing, |_, _| ())?;
         keys.zip(applied).filter(|(_, is_applied)| *is_applied).for_each(|(key, _)| notify(state, key));
     }
     if is_complete {
@@ -470,7 +474,7 @@ fn del(state: &mut State, key: &[u8], path: &Path, cost: &mut Cost) -> Result<us
         state.remove(key);
         state.notify(Class::Module, "json.del", key);
     } else if 0 < removed {
-        store(state, key, document, "json.del")?;
+        store(state, key, document, "json.del", cost.indexing)?;
     }
     Ok(removed)
 }
@@ -530,7 +534,7 @@ fn numincrby(
         });
     }
     if sums.iter().any(|sum| *sum != Json::Null) {
-        store(state, key, document, "json.numincrby")?;
+        store(state, key, document, "json.numincrby", cost.indexing)?;
     }
     reply_sums(path, sums, reply)
 }
@@ -604,7 +608,7 @@ fn arrappend(
     };
     let lengths: Vec<Option<usize>> = locations.iter().map(append).collect();
     if !arrays.is_empty() {
-        store(state, key, document, "json.arrappend")?;
+        store(state, key, document, "json.arrappend", cost.indexing)?;
     }
     reply_lengths(path, lengths, reply)
 }
@@ -631,10 +635,16 @@ fn bracketed(document: &Json) -> Vec<u8> {
     text.bytes
 }
 
-pub(super) fn store(state: &mut State, key: &[u8], document: Json, event: &'static str) -> Outcome {
+pub(super) fn store(
+    state: &mut State,
+    key: &[u8],
+    document: Json,
+    event: &'static str,
+    indexing: Indexing,
+) -> Outcome {
     let text = bracketed(&document);
     drop(document);
-    store_all(state, vec![(key, text)], |state, key| state.notify(Class::Module, event, key))
+    store_all(state, vec![(key, text)], indexing, |state, key| state.notify(Class::Module, event, key))
 }
 
 /// The bytes that replacing a stored text frees. Chunks that `COPY` has shared stay.
@@ -650,7 +660,12 @@ fn freed_by(state: &State, text: Value<'_>) -> usize {
 }
 
 /// Stores all texts or none, and calls `notify` after each. A key keeps its expiry.
-fn store_all(state: &mut State, texts: Vec<(&[u8], Vec<u8>)>, notify: impl Fn(&mut State, &[u8])) -> Outcome {
+fn store_all(
+    state: &mut State,
+    texts: Vec<(&[u8], Vec<u8>)>,
+    indexing: Indexing,
+    notify: impl Fn(&mut State, &[u8]),
+) -> Outcome {
     let (mut added, mut freed) = (0, 0);
     for (key, text) in &texts {
         check_size(text.len() - 2)?;
@@ -661,7 +676,7 @@ fn store_all(state: &mut State, texts: Vec<(&[u8], Vec<u8>)>, notify: impl Fn(&m
     if state.entry.memory_max != 0 && state.is_full_by(added.saturating_sub(freed) as u64) {
         return Err(state.out_of_memory());
     }
-    search::admit_json(state, &texts, added.saturating_sub(freed) as u64)?;
+    (indexing.admit)(state, &texts, added.saturating_sub(freed) as u64)?;
     for (key, text) in texts {
         put_text(state, key, &text);
         notify(state, key);
