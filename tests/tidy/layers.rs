@@ -1,5 +1,5 @@
 //! No import runs upward between the top-level modules of a crate. The table in architecture.md gives their order. Modules that share
-//! a row, or whose crate has a single row, form no cycle.
+//! a row, or whose crate has a single row, form no cycle. The same holds within each of `LAYERED_FOLDERS`.
 
 use super::source::{File, tree};
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,12 +10,31 @@ const TABLE: &str = "docs/internals/architecture.md";
 /// `engine`, several modules add methods to the one public type.
 const UNLAYERED: &[&str] = &["consensus", "engine"];
 
+/// Modules whose submodules have rows of their own.
+const LAYERED_FOLDERS: &[&str] = &["store/commands"];
+
+/// The upward imports that remain, each as a file and the path that it names. The list must not grow.
+const EXCEPTIONS: &[(&str, &str)] = &[
+    // `State` owns the data that these modules keep beside the records.
+    ("src/store/commands/state/mod.rs", "super::resize::source::Source"),
+    ("src/store/commands/state/mod.rs", "super::search::Search"),
+    ("src/store/commands/state/mod.rs", "super::types::crdt::Replica"),
+    ("src/store/commands/state/mod.rs", "super::types::model::Progress"),
+    // A resize follows each edit of a collection that it is copying.
+    ("src/store/commands/types/collection/editor.rs", "crate::commands::resize::source::note_edit"),
+];
+
 /// For each module, the modules that it imports.
 type Imports = BTreeMap<String, BTreeSet<String>>;
 
+/// `package` is a crate, or a crate and one of its modules.
 fn imports(files: &[File], package: &str) -> Imports {
     let folder = format!("src/{package}/");
-    let root = files.iter().find(|file| file.path == format!("{folder}lib.rs")).unwrap();
+    let (root_file, absolute) = match package.split_once('/') {
+        Some((_, module)) => ("mod.rs", format!("crate::{module}::")),
+        None => ("lib.rs", "crate::".into()),
+    };
+    let root = files.iter().find(|file| file.path == format!("{folder}{root_file}")).unwrap();
     let exported = root.paths();
     let mut imports = Imports::new();
     for file in files.iter().filter(|file| file.module().is_some()) {
@@ -29,7 +48,10 @@ fn imports(files: &[File], package: &str) -> Imports {
         let to_root = "super::".repeat(own.len());
         let used = imports.entry(own[0].into()).or_default();
         for path in file.paths() {
-            let Some(path) = path.strip_prefix("crate::").or(path.strip_prefix(&to_root)) else { continue };
+            if EXCEPTIONS.contains(&(file.path.as_str(), path.as_str())) {
+                continue;
+            }
+            let Some(path) = path.strip_prefix(&absolute).or(path.strip_prefix(&to_root)) else { continue };
             let name = first(path);
             let export = exported.iter().find(|export| export.ends_with(&format!("::{name}")));
             let is_module = root.code.contains(&format!("mod {name};"));
@@ -91,6 +113,35 @@ fn no_import_runs_upward() {
     let layered = packages.filter(|package| !UNLAYERED.contains(package));
     let wrong: Vec<_> = layered.flat_map(|package| violations(&files, package)).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+}
+
+#[test]
+fn no_import_runs_upward_within_a_layered_folder() {
+    let files = tree();
+    let wrong: Vec<_> = LAYERED_FOLDERS.iter().flat_map(|folder| violations(&files, folder)).collect();
+    assert!(wrong.is_empty(), "{}", wrong.join("\n"));
+    for (name, path) in EXCEPTIONS {
+        let is_needed =
+            files.iter().any(|file| file.path == *name && file.paths().iter().any(|it| it == path));
+        assert!(is_needed, "{name} no longer names {path}; remove the exception");
+    }
+}
+
+#[test]
+fn upward_imports_within_a_folder_are_found() {
+    let count = |low: &str| {
+        let files = [
+            File::new(TABLE, "| `src/x/y` | `low` |\n| | `high` |"),
+            File::new("src/x/y/mod.rs", "mod low; mod high;"),
+            File::new("src/x/y/low/mod.rs", low),
+            File::new("src/x/y/high.rs", ""),
+        ];
+        violations(&files, "x/y").len()
+    };
+    assert_eq!(count("use crate::high;"), 0);
+    for upward in ["use crate::y::{high::Item};", "super::high::f()"] {
+        assert_eq!(count(upward), 1, "{upward}");
+    }
 }
 
 #[test]
