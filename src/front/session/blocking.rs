@@ -264,9 +264,9 @@ impl Blocked {
         let may_tell = self.has_waited && self.failing.is_none() && !context.draining;
         let Some(group) = self.popped_group.filter(exists).filter(|_| may_tell) else { return false };
         let (header, notice) = (NOTICE_HEADER.encode(), Notice::of_status(self.connection, status).encode());
-        let (batch, cost) =
-            ((context.groups.select(group), BatchKind::Write), Cost { growth: 0, reply: SMALL_BYTES });
-        context.send_internal(batch, Purpose::Notice, cost, &[&header, &notice]).is_ok()
+        let handle = context.groups.select(group);
+        let cost = Cost { growth: 0, reply: SMALL_BYTES };
+        context.send_internal(handle, BatchKind::Write, Purpose::Notice, cost, &[&header, &notice]).is_ok()
     }
 
     fn error(&self, why: Failure) -> Bytes {

@@ -160,9 +160,9 @@ impl SessionContext {
 
     fn peek_in_batch(&mut self, group: GroupId, purpose: Purpose, args: &[&[u8]]) {
         let reply = SMALL_BYTES + if purpose == Purpose::Awaited { LISTED_BYTES_MAX } else { 0 };
-        let batch = (self.groups.select(group), BatchKind::Write);
+        let handle = self.groups.select(group);
         // A later command asks again.
-        let _is_sent = self.send_internal(batch, purpose, Cost { growth: 0, reply }, args);
+        let _is_sent = self.send_internal(handle, BatchKind::Write, purpose, Cost { growth: 0, reply }, args);
     }
 }
 

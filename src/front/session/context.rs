@@ -187,7 +187,8 @@ impl SessionContext {
         op: Op,
         args: impl Iterator<Item = &'a [u8]> + Clone,
     ) -> Submission {
-        let (bytes, largest) = (batch_bytes(args.clone()), &self.groups[handle].largest);
+        let bytes = batch_bytes(args.clone());
+        let largest = &self.groups[handle].largest;
         let growth = largest.growth(op, (bytes, 1 + args.size_hint().0), args.clone());
         Submission {
             handle,
@@ -219,30 +220,37 @@ impl SessionContext {
     #[inline]
     pub(super) fn make_space(
         &mut self,
-        batch: (Handle, BatchKind),
+        handle: Handle,
+        kind: BatchKind,
         bytes: usize,
         reply: u64,
     ) -> Result<(), Refusal> {
-        let limit = (self.options.batch_bytes_max, self.now);
-        self.groups.make_space(batch, (bytes, reply), limit, &mut self.requests).map_err(Refusal::Wait)
+        if self.groups[handle].is_batch_full(kind, bytes, reply, self.options.batch_bytes_max) {
+            self.groups.close_full(handle, kind, self.now, &mut self.requests).map_err(Refusal::Wait)?;
+        }
+        Ok(())
     }
     /// Closes the read batch unless it has this mode, and searches or none as wanted.
     #[inline(always)]
     pub(super) fn select_read_batch(
         &mut self,
         handle: Handle,
-        wanted: (ReadMode, bool),
+        mode: ReadMode,
+        is_search: bool,
     ) -> Result<(), Refusal> {
         let gather = &self.groups[handle].gather;
-        if (gather.read_mode, gather.has_searches) == wanted {
+        if gather.read_mode == mode && gather.has_searches == is_search {
             return Ok(());
         }
-        self.groups.switch_read_mode(handle, wanted, self.now, &mut self.requests).map_err(Refusal::Wait)
+        self.groups
+            .switch_read_mode(handle, mode, is_search, self.now, &mut self.requests)
+            .map_err(Refusal::Wait)
     }
     /// Adds a command of the front end's own to a batch, and plans its reply.
     pub fn send_internal(
         &mut self,
-        (handle, kind): (Handle, BatchKind),
+        handle: Handle,
+        kind: BatchKind,
         purpose: Purpose,
         cost: Cost,
         args: &[&[u8]],
@@ -250,7 +258,7 @@ impl SessionContext {
         let bytes = batch_bytes(args.iter().copied());
         let fits = self.groups.fits_command(handle, bytes, self.options.pending_bytes_max)
             && self.groups.fits_reply(handle, cost.reply);
-        if !fits || !self.has_space() || self.make_space((handle, kind), bytes, cost.reply).is_err() {
+        if !fits || !self.has_space() || self.make_space(handle, kind, bytes, cost.reply).is_err() {
             return Err(Stop::Full);
         }
         let op = match purpose {
@@ -262,7 +270,7 @@ impl SessionContext {
             Purpose::Awaited | Purpose::Overtaking => Op::Peek,
         };
         let flags = if purpose == Purpose::Use { FLAG_UNLOCKED } else { 0 };
-        let (batch, first) = self.groups.add((handle, kind), (op, flags, cost), args.iter().copied());
+        let (batch, first) = self.groups.add(handle, kind, op, flags, cost, args.iter().copied());
         let range =
             Range { batch, first, count: 1, writes: 0, group: self.groups[handle].id.group(), silent: true };
         self.flush_replies();
@@ -274,7 +282,8 @@ impl SessionContext {
         self.groups.close_due(self.now, &mut self.requests);
     }
     pub fn route_by(&mut self, routes: Latest<Routes>, shard: u8) {
-        (self.shard, self.front_ends) = (shard, routes.latest().front_ends.clone());
+        self.shard = shard;
+        self.front_ends = routes.latest().front_ends.clone();
         self.options.divide(self.front_ends.count());
         self.front_ends.discovery().set_aliases(self.options.sentinel_names.clone());
         self.groups = Groups::routed(routes, &self.options);

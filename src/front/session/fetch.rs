@@ -105,7 +105,7 @@ fn fetch(context: &mut SessionContext, handle: Handle, streams: &mut Streams) {
         && (!context.has_space()
             || context
                 .groups
-                .switch_read_mode(handle, (mode, false), context.now, &mut context.requests)
+                .switch_read_mode(handle, mode, false, context.now, &mut context.requests)
                 .is_err())
     {
         return;
@@ -113,7 +113,7 @@ fn fetch(context: &mut SessionContext, handle: Handle, streams: &mut Streams) {
     let (window, mut encoded) = (streams.values[0].window().slice(streams.delivered, len), Vec::new());
     window.encode(&mut encoded);
     let cost = Cost { growth: 0, reply: window.len as u64 + SMALL_BYTES };
-    if context.send_internal((handle, kind), Purpose::Fetch, cost, &[&encoded]).is_ok() {
+    if context.send_internal(handle, kind, Purpose::Fetch, cost, &[&encoded]).is_ok() {
         streams.fetching = Some(window.len);
     }
 }
@@ -125,7 +125,7 @@ fn renew(context: &mut SessionContext, streams: &mut Streams) -> bool {
         if let Some(handle) = select(context, source.group).filter(|_| !is_repeat) {
             let (reference, cost) = (source.window().reference, Cost { growth: 0, reply: SMALL_BYTES });
             let encoded = Reference::encode(reference.parts());
-            if context.send_internal((handle, BatchKind::Write), Purpose::Hold, cost, &[&encoded]).is_err() {
+            if context.send_internal(handle, BatchKind::Write, Purpose::Hold, cost, &[&encoded]).is_err() {
                 return false;
             }
         }

@@ -262,6 +262,16 @@ impl Group {
             && self.eviction == Eviction::Never
     }
 
+    /// Whether the open batch must leave before `bytes` of commands with `reply` bytes of replies are added.
+    #[inline]
+    pub fn is_batch_full(&mut self, kind: Kind, bytes: usize, reply: u64, bytes_max: usize) -> bool {
+        let bytes_max =
+            if kind == Kind::Write { bytes_max.min(self.gather.lingering.bytes_max) } else { bytes_max };
+        // The replies to a node that is not a member must fit a frame, with a margin for estimates that are too low.
+        let reply = if self.view.is_member { reply } else { reply + REPLIES_AIM / 2 };
+        self.queue(kind).is_full(bytes, reply, bytes_max)
+    }
+
     #[inline]
     fn queue(&mut self, kind: Kind) -> &mut BatchQueue {
         match kind {
@@ -539,26 +549,19 @@ impl Groups {
         }
     }
 
-    /// Closes the open batch if it is too full for `bytes` of commands with `reply` bytes of replies. Fails if it cannot leave yet.
-    #[inline]
-    pub fn make_space(
+    /// Closes the open batch, which is full. Fails if it cannot leave yet.
+    pub fn close_full(
         &mut self,
-        (handle, kind): (Handle, Kind),
-        (bytes, reply): (usize, u64),
-        (bytes_max, now): (usize, Instant),
+        handle: Handle,
+        kind: Kind,
+        now: Instant,
         requests: &mut Vec<Outbound>,
     ) -> Result<(), Stop> {
         let group = &mut self[handle];
-        let bytes_max =
-            if kind == Kind::Write { bytes_max.min(group.gather.lingering.bytes_max) } else { bytes_max };
-        // The replies to a node that is not a member must fit a frame, with a margin for estimates that are too low.
-        let reply = if group.view.is_member { reply } else { reply + REPLIES_AIM / 2 };
-        if group.queue(kind).is_full(bytes, reply, bytes_max) {
-            if group.batches_max <= group.queue(kind).in_flight() {
-                return Err(Stop::Full);
-            }
-            self.close(handle, kind, now, requests);
+        if group.batches_max <= group.queue(kind).in_flight() {
+            return Err(Stop::Full);
         }
+        self.close(handle, kind, now, requests);
         Ok(())
     }
 
@@ -566,7 +569,8 @@ impl Groups {
     pub fn switch_read_mode(
         &mut self,
         handle: Handle,
-        (mode, is_search): (ReadMode, bool),
+        mode: ReadMode,
+        is_search: bool,
         now: Instant,
         requests: &mut Vec<Outbound>,
     ) -> Result<(), Stop> {
@@ -615,8 +619,11 @@ impl Groups {
     #[inline]
     pub fn add<'a>(
         &mut self,
-        (handle, kind): (Handle, Kind),
-        (op, flags, cost): (Op, u8, Cost),
+        handle: Handle,
+        kind: Kind,
+        op: Op,
+        flags: u8,
+        cost: Cost,
         args: impl Iterator<Item = &'a [u8]>,
     ) -> (u64, u32) {
         let place = self.place(handle, kind);

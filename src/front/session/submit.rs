@@ -128,7 +128,7 @@ impl Session {
         args: &(impl Iterator<Item = &'a [u8]> + Clone),
     ) -> Result<(), Refusal> {
         let Submission { handle, op, bytes, cost, .. } = submission;
-        context.make_space((handle, BatchKind::Write), bytes, cost.reply)?;
+        context.make_space(handle, BatchKind::Write, bytes, cost.reply)?;
         let group = &mut context.groups[handle];
         if group.id.is_class() {
             self.in_flight.partitions.enter_batch(group, is_behind_write)?;
@@ -164,12 +164,12 @@ impl Session {
         if isolates && running.is_none() {
             context.groups.isolate_reads(handle, context.now, &mut context.requests);
         }
-        context.select_read_batch(handle, (mode, is_search))?;
+        context.select_read_batch(handle, mode, is_search)?;
         if newest.read <= counts.planned {
             newest.mark =
                 (newest.read <= counts.answered).then(|| context.groups[handle].gather.reads.mark());
         }
-        context.make_space((handle, BatchKind::Read), bytes, cost.reply)?;
+        context.make_space(handle, BatchKind::Read, bytes, cost.reply)?;
         let batch = context.groups[handle].gather.reads.number();
         if running.is_some_and(|running| running != batch) {
             return Err(Refusal::Wait(Stop::Waiting));
@@ -195,10 +195,9 @@ impl Session {
         self.output.planned += 1;
         if let Some(account) = &self.login.scope {
             // No plan refers to its reply.
-            context.groups.add((handle, kind), (Op::Scope, 0, Cost::default()), once(&account.scope[..]));
+            context.groups.add(handle, kind, Op::Scope, 0, Cost::default(), once(&account.scope[..]));
         }
-        let (batch, first) =
-            context.groups.add((handle, kind), (op, self.flags() | flags, cost), args.clone());
+        let (batch, first) = context.groups.add(handle, kind, op, self.flags() | flags, cost, args.clone());
         if context.groups[handle].id.coordination() == Some(Coordination::Batched) {
             context.groups.describe(
                 handle,
@@ -229,7 +228,7 @@ impl Session {
         let Some(mark) = newest.mark.filter(|mark| counts.planned < newest.read && reads.holds(mark)) else {
             return Err(Refusal::Wait(Stop::Waiting));
         };
-        context.make_space((handle, BatchKind::Write), reads.len(), reads.reply())?;
+        context.make_space(handle, BatchKind::Write, reads.len(), reads.reply())?;
         let (id, (batch, first)) = context.groups.demote(handle, &mark);
         let mut moved = 0;
         for plan in &mut context.plans {

@@ -308,7 +308,8 @@ impl Session {
                 let growth = if upload.may_pass_limit { 0 } else { chunk.len() as u64 };
                 let cost = Cost { growth, reply: SMALL_BYTES };
                 context.send_internal(
-                    (handle, BatchKind::Write),
+                    handle,
+                    BatchKind::Write,
                     Purpose::Chunk,
                     cost,
                     &[&upload.id, &index, chunk],

@@ -65,7 +65,7 @@ impl SessionContext {
         let cost = Cost { growth: 0, reply: SMALL_BYTES };
         has_space
             && self.groups[handle].view.leader.get() != 0
-            && self.send_internal((handle, BatchKind::Write), Purpose::Use, cost, keys).is_ok()
+            && self.send_internal(handle, BatchKind::Write, Purpose::Use, cost, keys).is_ok()
     }
 }
 
