@@ -45,7 +45,7 @@ use quorate_runtime::auth::Open;
 use quorate_runtime::config::{ClientAuth, LineFormat, Resolved};
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::port::SharedPort;
-use quorate_runtime::io::{Driver, SystemEntropy, Uring, clock};
+use quorate_runtime::io::{Driver, SystemEntropy, Uring, wait};
 use quorate_runtime::meter::MetricsBoard;
 use quorate_runtime::net::rx::{Following, Rings as RxRings};
 use quorate_runtime::net::tx::Tx;
@@ -383,11 +383,10 @@ impl NativeClientSetup {
 /// Lets the agents answer the open commands, for `within` at most, and then stops them.
 fn end_in_order(shared: &Shared, doorbell: &dyn Doorbell, within: std::time::Duration) {
     shared.drain.set(1);
-    let until = clock::monotonic().after(within);
-    while (shared.core.get() == 0 || shared.clients.get() == 0) && clock::monotonic() < until {
+    wait::until(within, DRAIN_PAUSE, || {
         doorbell.ring();
-        std::thread::sleep(DRAIN_PAUSE);
-    }
+        shared.core.get() != 0 && shared.clients.get() != 0
+    });
     shared.stop.set(1);
     doorbell.ring();
 }

@@ -26,7 +26,7 @@ use quorate_replica::events::{Event, EventSink};
 use quorate_replica::sync::env;
 use quorate_replica::{groups, identity};
 use quorate_runtime::config::{LineFormat, Resolved};
-use quorate_runtime::io::{clock, process, restart};
+use quorate_runtime::io::{process, restart, wait};
 use quorate_runtime::log::{FORMAT_VERSION, superblock};
 use recovery::BootedShard;
 use std::net::SocketAddr;
@@ -209,10 +209,9 @@ fn with_placement(kernel: &str, source: Option<&reload::Source>) -> String {
 
 /// A replica that drains takes no further batch, and transactions across partitions need several.
 fn finish_transactions(directory: &groups::Directory, within: Duration) {
-    let until = clock::monotonic().after(within);
-    while !directory.routes().latest().front_ends.transactions().stop() && clock::monotonic() < until {
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    wait::until(within, Duration::from_millis(1), || {
+        directory.routes().latest().front_ends.transactions().stop()
+    });
 }
 
 /// Logs one line for the recovery of all shards, and their warnings.

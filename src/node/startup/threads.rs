@@ -20,6 +20,7 @@ use quorate_runtime::config::cores::Role;
 use quorate_runtime::io::backend::{self, MEMLOCK_BYTES_MIN};
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::uring::Acceleration;
+use quorate_runtime::io::wait;
 use quorate_runtime::io::{Driver, SystemEntropy, Uring, UringOptions, affinity, process};
 use quorate_runtime::log::Health;
 use std::any::Any;
@@ -232,25 +233,23 @@ impl Threads {
     /// Lets the node finish what it has begun, for so long at most.
     pub fn drain(&self, shards: &[Ending], within: Duration) {
         shards.iter().for_each(|ending| ending.drain.set(1));
-        let until = quorate_runtime::io::clock::monotonic().after(within);
-        while shards.iter().any(|ending| ending.replica.get() == 0 || ending.clients.get() == 0)
-            && quorate_runtime::io::clock::monotonic() < until
-        {
-            self.doorbells.iter().for_each(|doorbell| doorbell.ring());
-            std::thread::sleep(DRAIN_PAUSE);
-        }
+        self.wake_until(within, || {
+            shards.iter().all(|ending| ending.replica.get() != 0 && ending.clients.get() != 0)
+        });
     }
 
     /// Has the logs complete their mirrors, so that the next start can repair their ends too.
     pub(crate) fn close_logs(&self, logs: &[Arc<Health>]) {
         logs.iter().for_each(|log| log.is_closing.set(1));
-        let until = quorate_runtime::io::clock::monotonic().after(CLOSE_WITHIN);
-        while logs.iter().any(|log| log.is_closed.get() == 0)
-            && quorate_runtime::io::clock::monotonic() < until
-        {
+        self.wake_until(CLOSE_WITHIN, || logs.iter().all(|log| log.is_closed.get() != 0));
+    }
+
+    /// Keeps waking all threads until `is_done` holds, or `within` has passed.
+    fn wake_until(&self, within: Duration, is_done: impl Fn() -> bool) {
+        wait::until(within, DRAIN_PAUSE, || {
             self.doorbells.iter().for_each(|doorbell| doorbell.ring());
-            std::thread::sleep(DRAIN_PAUSE);
-        }
+            is_done()
+        });
     }
 
     /// The number of threads.
@@ -325,9 +324,9 @@ impl Drop for Threads {
         // A thread reports its own panic.
         for handle in self.handles.drain(..) {
             // A thread that waits for an HSM may never return. To leave it behind is as safe as a crash.
-            while !handle.is_finished() && quorate_runtime::io::pkcs11::outage().is_none() {
-                std::thread::sleep(Duration::from_millis(1));
-            }
+            wait::until(Duration::MAX, Duration::from_millis(1), || {
+                handle.is_finished() || quorate_runtime::io::pkcs11::outage().is_some()
+            });
             if handle.is_finished() {
                 drop(handle.join());
             }

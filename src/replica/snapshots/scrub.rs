@@ -81,9 +81,7 @@ impl Core {
         if env::file::remove(mark.clone()).await.is_ok() {
             self.report_damage("verifying the log", format!("the log in {} was damaged", files.display()));
         }
-        while log.is_damaged.get() == 0 {
-            env::sleep(WATCH_PAUSE).await;
-        }
+        env::wait_until(Duration::MAX, WATCH_PAUSE, async || log.is_damaged.get() != 0).await;
         let _ = env::unblock(move || fs::File::open_or_create(&mark, 0o644).map(drop)).await;
         let groups = directory.latest();
         let is_saved_here = |it: &&Arc<Group>| self.schedules_snapshots(it.id) && !self.is_suspended(it.id);
@@ -95,9 +93,8 @@ impl Core {
         for (group, _) in &due {
             self.hand_over(*group, Load::Wanted).await;
         }
-        while due.iter().any(is_open) && env::since(began) < SAVE_WITHIN {
-            env::sleep(WATCH_PAUSE / 10).await;
-        }
+        let within = SAVE_WITHIN.saturating_sub(env::since(began));
+        env::wait_until(within, WATCH_PAUSE / 10, async || !due.iter().any(is_open)).await;
         log.may_stop.set(1);
         self.wake_data_plane();
     }

@@ -152,7 +152,7 @@ pub async fn before_drain(directory: &Directory) {
     let Some(shipping) = Shipping::of(directory) else { return };
     lock(&shipping.ledger).states_wanted_ms = now_ms();
     let is_done = || shipping.is_stopped() || !lock(&shipping.ledger).awaits_states(now_ms());
-    wait_until(is_done, directory.config().times.drain_within).await;
+    env::wait_until(directory.config().times.drain_within, POLL_PAUSE, async || is_done()).await;
 }
 
 /// The last step, once the node acknowledges no more writes. A snapshot may cover the entries that are only in memory.
@@ -160,15 +160,8 @@ pub async fn after_drain(directory: &Directory) {
     let Some(shipping) = Shipping::of(directory) else { return };
     shipping.signals.stops.add();
     shipping.signals.news.ring();
-    wait_until(|| shipping.is_stopped(), directory.config().times.drain_within + LAST_REPORTS_WITHIN + TICK)
-        .await;
-}
-
-async fn wait_until(is_done: impl Fn() -> bool, within: Duration) {
-    let began = env::now();
-    while !is_done() && env::since(began) < within {
-        env::sleep(POLL_PAUSE).await;
-    }
+    let within = directory.config().times.drain_within + LAST_REPORTS_WITHIN + TICK;
+    env::wait_until(within, POLL_PAUSE, async || shipping.is_stopped()).await;
 }
 
 fn warn(node: &Node, what: String) {
@@ -297,20 +290,19 @@ impl Running {
         // The reports that wait are from before.
         self.exchange(node);
         let leaving_ms = *lock(&shipping.ledger).leaving_ms.insert(now_ms() + 1);
-        loop {
+        env::wait_until(LAST_REPORTS_WITHIN, SHORT_TICK, async || {
             self.exchange(node);
-            if lock(&shipping.ledger).has_heard_all_since(leaving_ms)
-                || LAST_REPORTS_WITHIN <= env::since(began)
-            {
-                break;
-            }
-            env::sleep(SHORT_TICK).await;
-        }
+            lock(&shipping.ledger).has_heard_all_since(leaving_ms)
+        })
+        .await;
         lock(&shipping.ledger).flush_ms = leaving_ms;
         let rounds = &shipping.signals.rounds;
         while env::since(began) < within {
             rounds.add();
-            wait_until(|| !rounds.is_pending(), within.saturating_sub(env::since(began))).await;
+            env::wait_until(within.saturating_sub(env::since(began)), POLL_PAUSE, async || {
+                !rounds.is_pending()
+            })
+            .await;
             self.exchange(node);
             if !lock(&shipping.ledger).has_more_to_close(now_ms())
                 || shipping.error(Job::Log, now_ms()).is_some()
