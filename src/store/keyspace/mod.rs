@@ -114,7 +114,8 @@ impl Keyspace {
         }
     }
     /// Takes the fault model of a class whose protocol may differ from that of the class which the group has joined.
-    pub fn follow_protocol(&mut self, FaultModel { is_byzantine, operator }: FaultModel) {
+    pub fn follow_protocol(&mut self, fault_model: FaultModel) {
+        let FaultModel { is_byzantine, operator } = fault_model;
         self.state.local.search.is_compared = is_byzantine;
         self.authority = self.authority.map(|old| Authority { is_byzantine, operator, ..old });
     }
@@ -160,7 +161,8 @@ impl Keyspace {
         if let Some(frame) = crate::routing::only_in(batch, self.state.level) {
             let in_force =
                 |first: Authority| Authority { operator: self.operator.or(first.operator), ..first };
-            let (group, authority) = (self.options.group, self.authority.map(in_force));
+            let group = self.options.group;
+            let authority = self.authority.map(in_force);
             let was_importing = self.state.is_importing;
             Internal { frame, group, authority, may_write: true }.execute(&mut self.state, replies);
             if was_importing && !self.state.is_importing {
@@ -190,7 +192,8 @@ impl Keyspace {
             } else if !execute_plain_set(&mut self.state, &command, commands.slot(), replies.as_deref_mut())
                 && (replies.is_some() || !command.op.is_read())
             {
-                if command.op == Op::Deferred && !std::mem::replace(&mut has_deferred, true) {
+                if command.op == Op::Deferred && !has_deferred {
+                    has_deferred = true;
                     acl::scope::track_quotas(&mut self.state, batch);
                 }
                 execute(&mut self.state, &command, replies.as_deref_mut());
@@ -264,7 +267,8 @@ impl Keyspace {
             {
                 crdt::prefetch(&mut self.state, keys);
             }
-            let (frame, level) = (commands.next(&mut self.state.table)?, self.state.level);
+            let frame = commands.next(&mut self.state.table)?;
+            let level = self.state.level;
             let command = frame.command_at(level);
             if command.is_some() || level == level::FIRST {
                 return command;
@@ -308,8 +312,9 @@ impl StateMachine for Keyspace {
         };
         self.state.level = context.level;
         self.state.entry.origin = context.origin;
-        (self.state.entry.work, self.state.entry.named_reply_bytes, self.state.entry.reserve) =
-            (0, 0, Reserve::WHOLE);
+        self.state.entry.work = 0;
+        self.state.entry.named_reply_bytes = 0;
+        self.state.entry.reserve = Reserve::WHOLE;
         self.operator = context.operator;
         if self.state.routing.writers.is_some() {
             acl::author::begin_entry(&mut self.state, self.authority.is_some_and(|it| it.is_byzantine));
@@ -377,7 +382,10 @@ impl StateMachine for Keyspace {
         if self.state.table.blobs().first_unused().is_some() || self.state.table.pages().has_orphans() {
             return Some(self.state.now);
         }
-        let table = (!self.state.is_importing).then_some(&self.state.table)?;
+        if self.state.is_importing {
+            return None;
+        }
+        let table = &self.state.table;
         // The host reads this once per entry, possibly before the entry's work has set the next timer. So a timer that is already due
         // asks for one more entry.
         let timer = table.timers().first().map(|(due, _)| due);

@@ -27,9 +27,10 @@ fn add_locks(frame: &Frame<'_>, out: &mut Vec<u64>) {
 impl Keyspace {
     /// Whether the locks of a part exclude these.
     pub(super) fn is_excluded(&self, needed: &[u64], by: &Open) -> bool {
-        match self.has_queue() && by.is_late(self.state.now) {
-            true => by.terms.locks.excludes_declared(needed),
-            false => by.terms.locks.excludes(needed),
+        if self.has_queue() && by.is_late(self.state.now) {
+            by.terms.locks.excludes_declared(needed)
+        } else {
+            by.terms.locks.excludes(needed)
         }
     }
 
@@ -51,7 +52,9 @@ impl Keyspace {
         is_entry: bool,
         mut replies: Option<&mut Replies>,
     ) {
-        let (now, node, mut needed) = (self.state.now, self.sender(), Vec::new());
+        let now = self.state.now;
+        let node = self.sender();
+        let mut needed = Vec::new();
         if self.parts.holders().next().is_some() && (is_entry || !canary::on(Canary::ReadIgnoresLocks)) {
             Frames::new(batch).for_each(|frame| add_locks(&frame, &mut needed));
         }
@@ -92,13 +95,15 @@ impl Keyspace {
 
     /// Answers a `Resume`. Nothing is reserved for a connection that waits for a late transaction, because others would wait with it.
     pub(super) fn resume(&mut self, Message { number, extra, body, .. }: Message<'_>) -> Vec<u8> {
-        let (now, node) = (self.state.now, self.sender());
+        let now = self.state.now;
+        let node = self.sender();
         if !self.has_queue() {
             let must_wait = self.parts.holders().any(|holder| !holder.is_stuck(now));
             self.parts.reserve(&mut self.state, node, must_wait, None);
             return bare(if must_wait { Status::Wait } else { Status::Ok });
         }
-        let (mut verdicts, mut claimed) = (Vec::new(), Vec::new());
+        let mut verdicts = Vec::new();
+        let mut claimed = Vec::new();
         for connection in Frames::new(body) {
             let needed = Locks::decode(connection.args().next().unwrap_or_default());
             let awaited = || self.blockers(needed.as_slice()).filter(|holder| !holder.is_stuck(now));
