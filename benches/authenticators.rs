@@ -1,8 +1,10 @@
-//! What authentication costs a core, and what it costs to hand it to another core: tags of frames, signatures and their checks, each done
-//! where it comes up (fused) and by a second thread behind a ring of `base::ring` (separate). Last what a core of its own does in a node:
-//! the agent that opens frames and checks the signatures in them, handed over in bursts.
+//! Measures the cost of authentication, and of offloading it to another core. Frame MACs, signing and
+//! verification each run inline (fused) and on a second thread behind a `base::ring` (separate). The last
+//! case is the agent that opens frames and verifies their signatures on a dedicated core, as in a node, with
+//! frames handed over in batches.
 //!
-//! `cargo bench --bench authenticators` runs it in full; without `--bench` it runs small, as a test. The hash says that both did the same.
+//! `cargo bench --bench authenticators` runs it in full. Without `--bench` it runs small, as a test. The
+//! printed hash shows that both variants computed the same.
 
 use quorate_core::base::ring::ring;
 use quorate_core::base::{Body, GROUP_ONE, NodeId, Origin, SharedCounter};
@@ -20,10 +22,10 @@ use std::collections::BTreeMap;
 use std::hint::black_box;
 use std::time::Instant;
 
-/// Values that are handed over before the other side is looked at.
+/// The capacity of the ring between the two threads.
 const RING: usize = 1024;
 
-/// A piece of work: a number stands for the bytes that it is about.
+/// The operations to measure. Each takes a number that selects its input.
 struct Work {
     keys: Keyring,
     link: DirectionKeys,
@@ -32,10 +34,10 @@ struct Work {
     nodes: Vec<NodeId>,
 }
 
-/// How many different messages are signed, and by how many nodes.
+/// The number of distinct signed messages, and of signing nodes.
 const MESSAGES: usize = 64;
 const NODES: usize = 4;
-/// Members of the largest group that an authenticator is made for.
+/// The size of the largest group for which an authenticator is made.
 const MEMBERS: usize = 16;
 
 fn message(number: usize) -> [u8; 32] {
@@ -56,14 +58,14 @@ impl Work {
         let (link, bytes) = (DirectionKeys::derive(&[7; 32], false), vec![5; 16 << 10]);
         Work { keys, link, signed, bytes, nodes: (0..MEMBERS as u8).map(NodeId).collect() }
     }
-    /// A tag over a frame of so many bytes.
+    /// Computes the MAC of a frame of `bytes` bytes.
     fn frame_mac(&self, bytes: usize, number: usize) -> u64 {
         let mut hasher = self.link.mac_hasher();
         hasher.add(&number.to_le_bytes());
         hasher.add(black_box(&self.bytes[..bytes]));
         first(&hasher.mac())
     }
-    /// What convinces so many others of a batch: one digest of it, and a tag for each.
+    /// Authenticates a batch to `others` nodes, with one digest and one MAC for each node.
     fn authenticate(&self, others: usize, number: usize) -> u64 {
         let authenticator = self.keys.authenticator(&self.nodes[1..=others], black_box(&message(number)));
         assert_eq!(authenticator.macs().len(), others);
@@ -76,7 +78,7 @@ impl Work {
         let (node, message, signature) = black_box(&self.signed[number % MESSAGES]);
         u64::from(self.keys.verify(*node, message, signature))
     }
-    /// Looks at so many together when it is the first one's turn.
+    /// Verifies `count` signatures as a batch, when `number` is the first of them.
     fn verify_together(&self, count: usize, number: usize) -> u64 {
         let first = number % MESSAGES;
         u64::from(
@@ -89,14 +91,14 @@ fn first(bytes: &[u8]) -> u64 {
     u64::from_le_bytes(*bytes.first_chunk().expect("tags and signatures have eight bytes"))
 }
 
-/// Does the work where it comes up. Results and nanoseconds of each.
+/// Runs the work inline. Returns the combined result and the nanoseconds per item.
 fn fused(count: usize, work: impl Fn(usize) -> u64) -> (u64, f64) {
     let begun = Instant::now();
     let sum = (0..count).fold(0u64, |sum, number| sum.wrapping_add(work(number)));
     (sum, begun.elapsed().as_nanos() as f64 / count as f64)
 }
 
-/// Hands each piece to a thread that does it, and takes the result back; both sides take whatever is there at a time.
+/// Sends each item to a second thread and receives its result. Both threads take all available items at once.
 fn separate(count: usize, work: impl Fn(usize) -> u64 + Send) -> (u64, f64) {
     let (mut ask, mut asked) = ring::<usize>(RING);
     let (mut answer, mut answered) = ring::<u64>(RING);
@@ -133,7 +135,7 @@ fn separate(count: usize, work: impl Fn(usize) -> u64 + Send) -> (u64, f64) {
     })
 }
 
-/// Frames of signed batches, so many in each, from one peer.
+/// Builds frames from one peer, each with `signed` signed batches.
 fn frames(count: usize, signed: usize, key: &SigningKey) -> Vec<bytes::Bytes> {
     let mut sealer = Sealer::new(NodeId(1), DirectionKeys::derive(&[7; 32], false));
     let mut frame = |first: usize| {
@@ -151,7 +153,8 @@ fn frames(count: usize, signed: usize, key: &SigningKey) -> Vec<bytes::Bytes> {
     (0..count).map(|number| frame(number * signed)).collect()
 }
 
-/// Lets a core that has nothing else to do open such frames. How many of their signatures held, and nanoseconds of each.
+/// Opens such frames on a dedicated core. Returns the number of valid signatures, and the nanoseconds per
+/// signature.
 fn time_verification(count: usize, signed: usize) -> (usize, f64) {
     let key = SigningKey::from_entropy([3; 32]);
     let mut frames = frames(count, signed, &key).into_iter();

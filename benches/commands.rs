@@ -1,7 +1,7 @@
-//! What a command costs in the front: from the receive buffer to its place in a batch, the batch's digest, and from the store's answer
-//! to the send. The agents are the real ones; the kernel and the store are not there.
+//! Measures the cost of a command in the front end: from the receive buffer into a batch, the batch's digest,
+//! and from the store's reply to the send. It uses the real agents, without a kernel or a store.
 //!
-//! `cargo bench --bench commands` runs it in full; without `--bench` it runs small, as a test.
+//! `cargo bench --bench commands` runs it in full. Without `--bench` it runs small, as a test.
 
 mod fixtures {
     pub mod front_end;
@@ -14,7 +14,8 @@ use quorate_resp::{batch, table};
 use std::hint::black_box;
 use std::time::Instant;
 
-/// One burst on every connection: nanoseconds to gather, to close the batches, to answer.
+/// Sends one pipeline on every connection. Returns the nanoseconds to gather the commands, to close the
+/// batches, and to reply.
 fn turn(front_end: &mut FrontEnd, hash: &mut blake3::Hasher) -> [u64; 3] {
     let begun = Instant::now();
     front_end.receive();
@@ -28,7 +29,7 @@ fn turn(front_end: &mut FrontEnd, hash: &mut blake3::Hasher) -> [u64; 3] {
     [gathered, closed, begun.elapsed()].map(|took| took.as_nanos() as u64)
 }
 
-/// The median of `rounds`, a command.
+/// Returns the median of `rounds`, per command.
 fn median(mut rounds: Vec<u64>, commands: usize) -> f64 {
     rounds.sort_unstable();
     rounds[rounds.len() / 2] as f64 / commands as f64
@@ -48,7 +49,7 @@ fn agents(name: &str, argv: &[&[u8]], connections: usize, depth: usize, rounds: 
     );
 }
 
-/// The steps of `gather` alone: to find the spans, the command, and to copy it.
+/// Times the steps of `gather` separately: finding the arguments, looking up the command, and copying it.
 fn steps(name: &str, argv: &[&[u8]], rounds: usize) {
     const COMMANDS: usize = 256;
     let bytes = command(argv).repeat(COMMANDS);

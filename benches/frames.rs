@@ -1,6 +1,6 @@
-//! What a frame costs: sealing on one side, opening on the other, a nanosecond figure each and a hash of what came out.
+//! Measures sealing and opening a frame. It prints the nanoseconds of each, and a hash of the output.
 //!
-//! `cargo bench --bench frames` runs it in full; without `--bench` it runs small, as a test.
+//! `cargo bench --bench frames` runs it in full. Without `--bench` it runs small, as a test.
 
 mod fixtures {
     pub mod frames;
@@ -13,7 +13,7 @@ use quorate_core::wire::{Message, raft};
 use std::hint::black_box;
 use std::time::Instant;
 
-/// Nanoseconds of the median of `rounds`.
+/// Returns the median of `rounds`, in nanoseconds.
 fn median(mut rounds: Vec<u64>) -> u64 {
     rounds.sort_unstable();
     rounds[rounds.len() / 2]

@@ -1,7 +1,9 @@
-//! Deterministic workloads of the hot path, whose instructions `scripts/check-instructions` counts. None uses I/O, threads or clocks.
+//! Deterministic workloads of the hot path, whose instructions `scripts/check-instructions` counts. None uses
+//! I/O, threads or clocks.
 //!
 //! - `--describe` prints the cases and the build as JSON.
-//! - `--case NAME COUNT` runs one case and prints the number of operations done. Most cases round `COUNT` up to whole bursts.
+//! - `--case NAME COUNT` runs one case and prints the number of operations done. Most cases round `COUNT` up
+//!   to whole turns.
 //! - Otherwise every case runs once, as a test.
 
 mod fixtures {
@@ -291,7 +293,7 @@ where
             group.finish_turn();
         });
     }
-    // Followers may learn of the last burst's commit only with the next message.
+    // Followers may learn of the last turn's commit only with the next message.
     let followers = group.cores.len() as u64 - 1;
     let (commits, commits_min) = (group.commits - before, count + followers * count.saturating_sub(BURST));
     assert!(commits_min <= commits, "the replicas committed {commits} entries, expected {commits_min}");

@@ -1,8 +1,9 @@
 //! Quorate: a thread-per-core, io_uring replication node.
 //!
 //! - [`engine`] runs a node inside your program, and replicates your own state machine.
-//! - [`client`] is the native client, which believes a Byzantine-tolerant group only when enough of its members agree.
-//! - [`types`] has what their signatures name.
+//! - [`client`] is the native client, which accepts a result from a Byzantine-tolerant group only when enough
+//!   of its members agree.
+//! - [`types`] has the types used in their signatures.
 //! - [`learn::aggregate`] combines vectors from workers of which some may be Byzantine.
 //!
 //! To use a cluster as a store, any Redis client will do.

@@ -1,6 +1,7 @@
-//! Level 2 of the simulated world: whole nodes. A fixed sample: `QUORATE_FULL_SEED` names another first seed, `QUORATE_FULL_SEEDS` how
-//! many, `QUORATE_FULL_EVENTS` how long each runs. `QUORATE_FULL_SEEDS=1 QUORATE_FULL_SEED=N cargo test --profile ci --test main -- full`
-//! repeats a finding.
+//! Runs the simulator at level 2, with whole nodes, on a fixed sample of seeds. `QUORATE_FULL_SEED` sets the
+//! first seed, `QUORATE_FULL_SEEDS` their number, and `QUORATE_FULL_EVENTS` the length of each run.
+//! `QUORATE_FULL_SEEDS=1 QUORATE_FULL_SEED=N cargo test --profile ci --test main -- full` reproduces a
+//! finding.
 
 use crate::setting;
 use quorate_core::base::Prng;
@@ -11,7 +12,7 @@ use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What runs came to, and what they found, by seed.
+/// The outcomes and the violations of runs, by seed.
 type Runs = (Vec<(u64, Outcome)>, Vec<(u64, Violation)>);
 
 /// Runs seeds on two threads.
@@ -44,7 +45,7 @@ const SEEDS: u64 = 20;
 const SEEDS_MAX: u64 = 800;
 
 /// Runs consecutive seeds, none of which may violate a property. The sample grows until it covers every situation that is not `rare`.
-fn keeps_every_promise(protocol: ProtocolName, rare: &[Reached]) {
+fn assert_no_violation(protocol: ProtocolName, rare: &[Reached]) {
     let (first, count) = (setting("QUORATE_FULL_SEED", 1), setting("QUORATE_FULL_SEEDS", SEEDS));
     let events = setting("QUORATE_FULL_EVENTS", 6_000);
     let options = Options { protocol, level: SimLevel::Two, ..Options::of(events) };
@@ -67,9 +68,9 @@ fn keeps_every_promise(protocol: ProtocolName, rare: &[Reached]) {
 }
 
 #[test]
-fn whole_nodes_keep_every_promise_under_random_faults() {
+fn whole_nodes_violate_no_property_under_random_faults() {
     // The mirror repairs most damage, so the next test makes more of it.
-    keeps_every_promise(ProtocolName::Raft, &[Reached::Refused]);
+    assert_no_violation(ProtocolName::Raft, &[Reached::Refused]);
 }
 
 #[test]
@@ -85,9 +86,9 @@ fn a_node_that_may_not_repair_its_damage_refuses_to_start() {
 }
 
 #[test]
-fn whole_nodes_of_pbft_keep_every_promise_under_random_faults_and_lies() {
-    // Most groups have no node to spare whose disk may rot beside the liars.
-    keeps_every_promise(
+fn whole_pbft_nodes_violate_no_property_under_random_faults_and_attacks() {
+    // Most groups cannot tolerate a corrupted disk in addition to their Byzantine nodes.
+    assert_no_violation(
         ProtocolName::Pbft,
         &[Reached::Unreadable, Reached::Misdirected, Reached::Refused, Reached::RolledBack],
     );
@@ -103,9 +104,10 @@ fn full_tier_a_pbft_straggler_behind_slow_snapshots_catches_up_under_load() {
     assert!(found.is_empty(), "{}", describe(&found));
 }
 
-/// A device that acknowledges syncs and does not do them takes every promise away but one: nobody panics.
+/// With a device that acknowledges syncs without performing them, the only remaining guarantee is that no
+/// node panics.
 #[test]
-fn full_tier_nodes_on_lying_devices_may_forget_but_do_not_panic() {
+fn full_tier_nodes_on_devices_that_skip_syncs_may_lose_data_but_do_not_panic() {
     let run = |seed| {
         let mut swarm = Swarm::draw(&mut Prng::from_seed(seed));
         (swarm.volatile_disks, swarm.crash, swarm.power_of_ten) = (1, 200, 10);
@@ -131,5 +133,5 @@ fn a_run_of_whole_nodes_is_a_function_of_its_seed() {
     );
 }
 
-/// Hashes of transcripts, as they were recorded.
+/// The recorded transcript hashes, by seed.
 const RECORDED: [(u64, u64); 2] = [(1, 16949341985282477084), (2, 13466245303516115698)];

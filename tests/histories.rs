@@ -1,6 +1,7 @@
-//! The checker of histories against recorded histories with known verdicts, and its exit codes.
+//! Tests the history checker against recorded histories with known verdicts, and tests its exit codes.
 //!
-//! The recorded ones are not part of this repository: `QUORATE_HISTORIES` names the folder that holds them and `verdicts.tsv`.
+//! The recorded histories are not in this repository. `QUORATE_HISTORIES` names the directory that holds them
+//! and `verdicts.tsv`.
 
 use quorate_sim::history::search::Unlimited;
 use quorate_sim::history::{self, Verdict, formats};
@@ -36,7 +37,7 @@ fn recorded_histories_get_their_known_verdicts() {
     assert!(good > 0 && bad > 0, "verdicts of both kinds: {good} and {bad}");
 }
 
-/// A folder that goes when the test ends.
+/// A temporary directory that is removed when the test ends.
 struct Folder(PathBuf);
 impl Folder {
     fn new(name: &str) -> Folder {
@@ -52,7 +53,7 @@ impl Folder {
 }
 impl Drop for Folder {
     fn drop(&mut self) {
-        // A folder left behind is no reason to hide why a test failed.
+        // A failed removal must not hide why a test failed.
         let _ = std::fs::remove_dir_all(&self.0);
     }
 }
@@ -70,7 +71,7 @@ const BAD: &str = r#"{"client":2,"key":"k","op":"read","result":null,"start":6,"
 "#;
 
 #[test]
-fn exit_codes_and_json_tell_the_verdict() {
+fn exit_codes_and_json_report_the_verdict() {
     let folder = Folder::new("verdicts");
     let good = folder.file("good.jsonl", GOOD);
     let bad = folder.file("bad.jsonl", &format!("{GOOD}{BAD}"));
@@ -91,9 +92,10 @@ fn exit_codes_and_json_tell_the_verdict() {
     assert!(String::from_utf8_lossy(&output.stderr).contains("the model hash has no write"));
 }
 
-/// Thirty additions at once whose sum is none that a subset has: no search comes to an end of that within a second.
+/// The history has thirty concurrent additions and a total that no subset of them gives. No search can finish
+/// that within a second.
 #[test]
-fn what_takes_too_long_is_undecided() {
+fn a_check_that_times_out_is_undecided() {
     let folder = Folder::new("undecided");
     let mut text = Vec::new();
     for n in 0..30u64 {

@@ -1,4 +1,5 @@
-//! One test binary: whole clusters, papers, house rules. What one room does alone is tested in that room.
+//! The single integration test binary: whole clusters, scenarios from papers, and repository conventions.
+//! Unit tests live with their modules.
 
 #[cfg(feature = "canaries")]
 mod canaries;

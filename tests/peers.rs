@@ -1,5 +1,5 @@
-//! The way between nodes, whole and over real sockets: receiver, opener, sealer and sender of several nodes on one thread, each node
-//! with a ring of its own. Tests wait for conditions, never for time.
+//! Tests the links between nodes over real sockets. The receiver, opener, sealer and sender of several nodes
+//! run on one thread, each node with its own ring. Tests wait for conditions, never for a fixed time.
 
 use crossbeam::channel::Receiver;
 use quorate_core::base::ring::{Consumer, Producer, ring};
@@ -36,9 +36,9 @@ pub struct Node {
     events: Consumer<LinkEvent>,
     pub peer_counters: BTreeMap<NodeId, PeerCounters>,
     completions: Vec<Completion>,
-    /// Its replica takes nothing.
+    /// Whether its replica refuses all messages.
     is_deaf: bool,
-    /// Everything that was heard or told so far.
+    /// All messages and link events received so far.
     pub messages: Vec<(NodeId, Message)>,
     link_events: Vec<LinkEvent>,
 }
@@ -80,11 +80,11 @@ pub fn settings(listen: &str) -> rx::Settings {
 }
 
 impl Node {
-    /// A node that knows the others under `addresses`, the own one among them.
+    /// Starts a node. `addresses` lists all nodes, including this one.
     pub fn start(identity: Identity, addresses: &[String], settings: rx::Settings) -> Node {
         Node::following(identity, addresses, settings, None)
     }
-    /// The same, where members come and go: who they are, and keys that it is given.
+    /// Like `start`, with a source of membership changes and of new keys.
     fn following(
         identity: Identity,
         addresses: &[String],
@@ -202,7 +202,7 @@ fn until(nodes: &mut [Node], mut done: impl FnMut(&mut [Node]) -> bool) {
     while !done(nodes) {
         let worked: usize = nodes.iter_mut().map(Node::turn).sum();
         if worked == 0 {
-            // Nothing to do here: let the kernel have the core for a moment, and wake for the nearest deadline.
+            // Nothing to do: park briefly, and wake for the nearest deadline.
             let now = nodes[0].driver.now();
             nodes[0].driver.park(Some(now.after(Duration::from_millis(1))));
         }
@@ -250,7 +250,7 @@ fn bulk(number: u64, bytes: usize) -> Message {
 }
 
 #[test]
-fn nodes_link_up_and_what_one_says_every_other_hears_in_order() {
+fn nodes_connect_and_deliver_messages_in_order() {
     for encrypt in [false, true] {
         let addresses = addresses(3);
         let mut nodes = cluster(3, &addresses, |identity| identity.encrypt = encrypt && identity.node.0 == 2);
@@ -289,7 +289,7 @@ fn a_path_is_a_unix_socket() {
 }
 
 #[test]
-fn a_node_that_does_not_fit_is_refused_and_both_sides_are_told_why() {
+fn a_mismatched_node_is_refused_and_both_sides_report_why() {
     type Change = fn(&mut Identity);
     let cases: [(Change, &str); 4] = [
         (|identity| identity.cluster = ClusterId([7; 16]), "belongs to cluster 0707"),
@@ -310,7 +310,7 @@ fn a_node_that_does_not_fit_is_refused_and_both_sides_are_told_why() {
     }
 }
 
-/// Where a group stands that has these members, each with the key of that seed.
+/// Returns the membership of an epoch with these members, each given as an id and the seed of its key.
 fn current(epoch: u64, members: &[(u8, u8)], addresses: &[String]) -> CurrentMembership {
     let member = |(id, key): &(u8, u8)| Member {
         id: NodeId(*id),
@@ -325,7 +325,7 @@ fn current(epoch: u64, members: &[(u8, u8)], addresses: &[String]) -> CurrentMem
     CurrentMembership::new(membership, Default::default(), 1, 1)
 }
 
-/// Whoever is in another epoch than its peer believes what its own lists.
+/// A node that is in a different epoch than its peer uses the keys that its own epoch lists.
 #[test]
 fn links_follow_the_members_and_their_keys_although_some_are_behind() {
     let addresses = addresses(3);
@@ -352,7 +352,7 @@ fn links_follow_the_members_and_their_keys_although_some_are_behind() {
     assert!(!nodes[0].is_linked(3) && !nodes[1].is_linked(3), "it is no member there");
     memberships[..2].iter().for_each(|membership| membership.put(second.clone()));
     until(&mut nodes, |nodes| all_linked(nodes));
-    // The second holds another key, which one peer lists already and the other does not yet.
+    // Node 2 gets a new key, which one peer already lists and the other does not yet.
     give.send(secret(50)).expect("there is room");
     memberships[0].put(third.clone());
     until(&mut nodes, |nodes| !nodes[0].is_linked(2));
@@ -364,7 +364,7 @@ fn links_follow_the_members_and_their_keys_although_some_are_behind() {
     memberships[1].put(third.clone());
     memberships[2].put(third);
     until(&mut nodes, |nodes| 2 <= nodes[2].lost(2) && all_linked(nodes));
-    // Who has left is hung up on, and turned away.
+    // A removed node is disconnected, and its new connections are refused.
     let last = current(3, &[(1, 1), (2, 50)], &addresses);
     memberships[..2].iter().for_each(|membership| membership.put(last.clone()));
     until(&mut nodes, |nodes| !nodes[2].is_linked(1) && !nodes[2].is_linked(2));
@@ -376,11 +376,11 @@ fn links_follow_the_members_and_their_keys_although_some_are_behind() {
 }
 
 #[test]
-fn a_peer_that_went_away_is_linked_again_and_lost_says_so() {
+fn a_restarted_peer_reconnects_and_the_loss_is_reported() {
     let addresses = addresses(2);
     let mut nodes = cluster(2, &addresses, |_| ());
     for round in 2..5u64 {
-        // The dialler and the dialled go away in turn.
+        // The dialling node and the dialled node stop in turn.
         let gone = (round % 2) as usize;
         drop(nodes.remove(gone));
         until(&mut nodes, |nodes| !nodes[0].is_linked(gone as u8 + 1));
@@ -397,10 +397,10 @@ fn a_peer_that_went_away_is_linked_again_and_lost_says_so() {
 }
 
 #[test]
-fn a_peer_that_is_barred_has_no_link_until_its_time_is_over() {
+fn a_blocked_peer_has_no_link_until_the_block_expires() {
     let addresses = addresses(2);
     let mut nodes = cluster(2, &addresses, |_| ());
-    // The dialled bars the dialler, and the other way round.
+    // The dialled node blocks the dialling one, and then the other way round.
     for (at, blocked) in [(0, 2), (1, 1)] {
         let (links, over) = (nodes[at].lost(blocked), clock::monotonic().after(Duration::from_secs(2)));
         nodes[at].peer_counters[&NodeId(blocked)].blocked_until.set(over.0);
@@ -411,7 +411,7 @@ fn a_peer_that_is_barred_has_no_link_until_its_time_is_over() {
 }
 
 #[test]
-fn a_peer_that_does_not_turn_costs_the_others_nothing_and_is_cut_off_at_its_limit() {
+fn a_stalled_peer_delays_no_other_and_is_cut_off_at_its_limit() {
     let addresses = addresses(3);
     let mut nodes = cluster(3, &addresses, |_| ());
     let mut slow = nodes.pop().expect("three");
@@ -420,13 +420,14 @@ fn a_peer_that_does_not_turn_costs_the_others_nothing_and_is_cut_off_at_its_limi
         for to in [2, 3] {
             nodes[0].say(to, bulk(number, bytes));
         }
-        // The second is listened to, the third has stopped.
+        // Node 2 keeps receiving, and node 3 has stopped.
         until(&mut nodes, |nodes| nodes[1].pieces(1).len() as u64 == number + 1);
     }
     let sealing = nodes[0].seal.counters();
     assert!(0 < sealing.overflowed && sealing.overflowed < count, "{sealing:?}");
     assert_eq!((nodes[0].lost(2), nodes[0].lost(3)), (1, 1));
-    // Urgent words still pass, and when the third turns again it hears what had been taken, in order, and the sender hears of the loss.
+    // Urgent messages are still accepted. When node 3 resumes, it receives the accepted messages in order,
+    // and the sender learns of the loss.
     nodes[0].say(3, urgent(1));
     nodes.push(std::mem::replace(&mut slow, dummy()));
     until(&mut nodes, |nodes| nodes[2].terms(1) == [1] && nodes[0].lost(3) == 2);
@@ -436,7 +437,7 @@ fn a_peer_that_does_not_turn_costs_the_others_nothing_and_is_cut_off_at_its_limi
 }
 
 #[test]
-fn a_replica_that_takes_nothing_holds_its_peers_back_and_loses_nothing_that_had_come() {
+fn a_stalled_replica_applies_backpressure_and_loses_no_received_message() {
     let addresses = addresses(2);
     let mut nodes = cluster(2, &addresses, |_| ());
     nodes[1].is_deaf = true;
@@ -456,7 +457,7 @@ fn a_replica_that_takes_nothing_holds_its_peers_back_and_loses_nothing_that_had_
 }
 
 #[test]
-fn a_stranger_who_dawdles_is_hung_up_on() {
+fn a_slow_unauthenticated_connection_is_closed() {
     let addresses = addresses(1);
     let hasty = rx::Settings { handshake_max: Duration::from_millis(20), ..settings(&addresses[0]) };
     let mut nodes = vec![Node::start(identity(1, 1), &addresses, hasty)];
@@ -471,7 +472,7 @@ fn a_stranger_who_dawdles_is_hung_up_on() {
     );
 }
 
-/// A node of a cluster of one, to stand in a place for a moment.
+/// Returns a single-node cluster's node, as a temporary placeholder.
 fn dummy() -> Node {
     let addresses = addresses(1);
     Node::start(identity(1, 1), &addresses, settings(&addresses[0]))
@@ -505,7 +506,7 @@ fn hostile_bytes_at_every_state_end_their_connection_and_nothing_else() {
         let _ = stream.write_all(&enemy);
         stream.set_nonblocking(true).expect("a socket");
         let mut answer = Vec::new();
-        // Hung up on: the end of the stream, or a reset for what was not read.
+        // A closed connection shows as the end of the stream, or as a reset if data was unread.
         until(&mut nodes, |_| {
             let mut piece = [0; 1024];
             match stream.read(&mut piece) {
@@ -518,7 +519,7 @@ fn hostile_bytes_at_every_state_end_their_connection_and_nothing_else() {
             }
         });
     }
-    // Somebody who says nothing at all does not stand in the way either.
+    // Silent connections do not block others either.
     let silent: Vec<_> = (0..80).map(|_| TcpStream::connect(&addresses[0]).expect("it listens")).collect();
     until(&mut nodes, |nodes| nodes[0].rx.counters().evicted == 16);
     nodes[1].say(1, urgent(5));
@@ -527,12 +528,12 @@ fn hostile_bytes_at_every_state_end_their_connection_and_nothing_else() {
     drop(silent);
 }
 
-/// A machine in the middle that carries bytes between a dialler and an acceptor, and can change them.
+/// A man-in-the-middle proxy that forwards bytes between a dialler and an acceptor, and can change them.
 struct Middle {
     listener: TcpListener,
     ends: Option<(TcpStream, TcpStream)>,
     to: String,
-    /// Bytes carried from the dialler so far; every connection begins anew.
+    /// The bytes forwarded from the dialler on the current connection.
     carried: Vec<u8>,
     back: usize,
 }
@@ -543,7 +544,7 @@ impl Middle {
         listener.set_nonblocking(true).expect("a socket");
         Middle { listener, ends: None, to: to.into(), carried: Vec::new(), back: 0 }
     }
-    /// Carries what is there. `change` sees what the dialler said and where in the stream it stands.
+    /// Forwards the available bytes. `change` gets the dialler's bytes and their offset in the stream.
     fn turn(&mut self, change: &mut dyn FnMut(&mut Vec<u8>, usize)) {
         if let Ok((dialler, _)) = self.listener.accept() {
             let acceptor = TcpStream::connect(&self.to).expect("it listens");
@@ -578,7 +579,7 @@ impl Middle {
     }
 }
 
-/// Two nodes with a machine between them; node 2 dials.
+/// Starts two nodes with a proxy between them. Node 2 dials.
 fn in_the_middle() -> (Vec<Node>, Middle) {
     let addresses = addresses(2);
     let middle = Middle::new(&addresses[0]);
@@ -601,7 +602,7 @@ fn linked_through(nodes: &mut [Node], middle: &mut Middle, links: u64) {
 fn a_bit_flipped_in_any_part_of_a_frame_ends_the_link_is_counted_and_the_link_comes_back() {
     let (mut nodes, mut middle) = in_the_middle();
     linked_through(&mut nodes, &mut middle, 1);
-    // Header, tag, table, heads, body.
+    // The offsets hit the header, MAC, table, heads and body.
     for (round, place) in [9, 40, 70, 130, 400].into_iter().enumerate() {
         let before = nodes[0].messages.len();
         nodes[1].say(1, bulk(1, 1000));
@@ -684,7 +685,7 @@ fn a_peer_that_falls_silent_is_given_up() {
         Node::start(identity(1, 2), &addresses, rx::Settings { silence_max: short, ..defaults }),
         Node::start(identity(2, 2), &addresses, settings(&addresses[1])),
     ];
-    // The second keeps its links alive every 500 ms only, which is silence to the first.
+    // Node 2 sends keep-alives only every 500 ms, which node 1 counts as silence.
     until(&mut nodes, |nodes| {
         nodes[0].link_events.iter().any(
             |event| matches!(event, LinkEvent::Down { why, .. } if why.contains("received nothing for 50ms")),
@@ -694,7 +695,7 @@ fn a_peer_that_falls_silent_is_given_up() {
 }
 
 #[test]
-fn unix_strangers_are_hung_up_on_too() {
+fn unauthenticated_unix_connections_are_closed_too() {
     let directory = std::env::temp_dir().join(format!("quorate-strangers-{}", std::process::id()));
     std::fs::create_dir_all(&directory).expect("a directory");
     let path = directory.join("1.sock");

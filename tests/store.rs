@@ -1,5 +1,6 @@
-//! The store against redis-server, where it is installed: the same commands, the same replies. Without it there is nothing to compare
-//! with, and the conversations that `cargo test --lib store` holds the store against, which were made by redis-server 7.0, stand alone.
+//! Compares the store with redis-server, if it is installed: the same commands must get the same replies.
+//! Without it, only the transcripts that `cargo test --lib store` checks remain. They were recorded from
+//! redis-server 7.0.
 
 use quorate_core::base::{Body, GROUP_ONE, NodeId, Origin, Prng, Stamp, Term};
 use quorate_core::wire::{Entry, EntryKind};
@@ -21,7 +22,7 @@ use transcript::{Line, argv, parse, render};
 /// Redis's `long double`, and with it the last digits of INCRBYFLOAT, differs on other processors.
 const HAS_80_BIT_FLOATS: bool = cfg!(target_arch = "x86_64");
 
-/// A redis-server of our own, ended when dropped.
+/// A redis-server process that is stopped when this is dropped.
 pub struct Redis {
     process: Child,
     directory: PathBuf,
@@ -68,7 +69,7 @@ impl Redis {
         };
         let mut lines = BufReader::new(process.stdout.take().unwrap()).lines();
         assert!(lines.any(|line| line.unwrap().contains("eady to accept connections")), "it ended early");
-        // It goes on writing its log: somebody must read it.
+        // The server keeps writing its log, so the pipe must be drained.
         std::thread::spawn(move || lines.count());
         let stream = UnixStream::connect(&socket).unwrap();
         Some(Redis { process, directory, connection: Connection::new(stream) })
@@ -126,7 +127,7 @@ impl Drop for Redis {
     }
 }
 
-/// Our store, spoken to like a server.
+/// Quorate's store, with the same interface as a server connection.
 struct Ours {
     store: Store,
     flags: u8,
@@ -162,7 +163,7 @@ impl Ours {
 }
 
 #[test]
-fn the_conversations_are_what_redis_says() {
+fn the_transcripts_match_redis() {
     let Some(mut redis) = Redis::start("conversations") else { return };
     for text in [
         include_str!("../src/store/transcripts/strings.txt"),
@@ -222,7 +223,7 @@ fn shown(argv: &[Vec<u8>]) -> String {
     argv.iter().map(arg).collect::<Vec<_>>().join(" ")
 }
 
-/// What two servers on two clocks, with two orders of keys, must agree on.
+/// Reduces a reply to what two servers with different clocks and key orders must agree on.
 fn comparable(argv: &[Vec<u8>], reply: String) -> String {
     let name = argv[0].to_ascii_uppercase();
     match (&name[..], reply.as_bytes()) {
@@ -239,9 +240,9 @@ fn comparable(argv: &[Vec<u8>], reply: String) -> String {
             keys.sort_unstable();
             keys.join(" ")
         }
-        // Here the limit follows Redis's text.
+        // Quorate appends the limit to Redis's error text.
         (b"SETRANGE", [b'-', ..]) => reply.split(':').next().unwrap_or_default().trim_end().to_string(),
-        // Redis drops a line end at the end of an argument that it quotes; here it becomes spaces.
+        // Redis drops a line ending at the end of an argument that it quotes. Quorate turns it into spaces.
         (_, [b'-', ..]) => reply.trim_end().to_string(),
         _ => reply,
     }
@@ -273,15 +274,15 @@ const OPTIONS: &[&str] = &[
     "NX", "xx", "GET", "KEEPTTL", "PERSIST", "EX", "PX", "EXAT", "GT", "LT", "100000", "0", "MATCH", "COUNT",
 ];
 
-/// A word that may stand anywhere.
+/// Draws an argument from any of the pools.
 fn any_arg(prng: &mut Prng) -> String {
     let pool = [KEYS, FIELDS, VALUES, OPTIONS][prng.below(4) as usize];
     pick(prng, pool).to_string()
 }
 
 fn random_command(prng: &mut Prng) -> Vec<Vec<u8>> {
-    // What depends on chance, or on how soon an expired key leaves memory, cannot be compared.
-    // WATCH and EXEC need a front (`cluster::transactions`).
+    // Commands that depend on chance, or on how soon an expired key leaves memory, cannot be compared. WATCH
+    // and EXEC need a front end (`cluster::transactions`).
     let is_compared = |op: &&Op| match op {
         Op::Randomkey | Op::Dbsize | Op::Flushall | Op::Flushdb | Op::Watch | Op::Exec | Op::Once => false,
         Op::Incrbyfloat | Op::Hincrbyfloat => HAS_80_BIT_FLOATS,
@@ -353,7 +354,7 @@ fn random_command(prng: &mut Prng) -> Vec<Vec<u8>> {
             *arg = "100000".to_string();
         }
     }
-    // So would GT or LT with the same time to live as the last command's.
+    // GT or LT with the same time to live as the last command's would race too.
     if matches!(op, Op::Expire | Op::Pexpire) && argv.get(2).is_some_and(|arg| arg.ends_with("00000")) {
         argv[2] = (1_000_000 + prng.below(1_000_000) * 10_000).to_string();
     }

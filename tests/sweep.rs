@@ -1,9 +1,10 @@
-//! Many seeds through the simulated world. `QUORATE_SEED` names the first (the gate takes it from the commit), `QUORATE_SEEDS` how
-//! many, `QUORATE_EVENTS` how long each runs. Every finding names the command that repeats it.
+//! Runs the simulator with many seeds. `QUORATE_SEED` sets the first seed (the gate derives it from the
+//! commit), `QUORATE_SEEDS` the number of seeds, and `QUORATE_EVENTS` the length of each run. Every failure
+//! prints the command that reproduces it.
 //!
-//! - `seeds.txt`: every seed that ever found something, with its cause
-//! - `transcripts.txt`: hashes of some runs as they were recorded; `QUORATE_REWRITE=1` records them anew, which is right only when the
-//!   protocol or the simulator was meant to change
+//! - `seeds.txt`: every seed that ever found a bug, with the cause
+//! - `transcripts.txt`: the recorded hashes of some runs. `QUORATE_REWRITE=1` records them again, which is
+//!   right only after an intended change of a protocol or the simulator.
 
 use crate::{first_seed, setting};
 use clap::Parser;
@@ -45,7 +46,7 @@ fn no_property_is_violated_under_random_faults() {
     });
     println!("{count} seeds from {first}: {} events in {:?}", tally.events, begun.elapsed());
     assert!(tally.findings.is_empty(), "{}", describe(&tally.findings));
-    // A sweep that reaches nothing proves nothing.
+    // The sweep must also cover the situations that it is meant to test.
     if 100 <= count && 10_000 <= events {
         let missing = missing(&tally.coverage);
         assert!(missing.is_empty(), "the sweep no longer reaches {missing:?}");
@@ -142,7 +143,7 @@ fn sweep_briefly(protocol: ProtocolName, seeds: u64) {
         let tally = sweep(&Sweep { seeds, options, run, jobs, findings_max, goes_on: &goes_on, done: &done });
         assert!(tally.findings.is_empty(), "{}", describe(&tally.findings));
     }
-    // Coverage is judged on fixed seeds, so that it does not depend on the commit.
+    // Coverage is measured on fixed seeds, so that it does not depend on the commit.
     let mut coverage = Coverage::default();
     (1..=20).for_each(|seed| coverage.add(&quorate_sim::run(seed, &plain).expect("all holds").coverage));
     for what in [Reached::Written, Reached::Read, Reached::Torn, Reached::Installed, Reached::CoreProgress] {
@@ -200,7 +201,7 @@ fn full_tier_no_seed_that_ever_found_something_finds_it_again() {
     assert!(0 < ran, "{} holds no seed", path.display());
 }
 
-/// What `transcripts.txt` should say, if the runs happen on threads of their own.
+/// Computes the expected content of `transcripts.txt`, with each run on its own thread.
 fn transcripts() -> String {
     let runs: Vec<_> = (1..=8_u64)
         .map(|seed| {
@@ -224,7 +225,8 @@ fn a_seed_has_one_transcript_on_every_thread_and_every_machine() {
     assert_eq!(recorded, now, "runs are not what was recorded; {cure}");
 }
 
-/// A violation ends the process that its run is in; the command goes on, with a new one, and loses no word of it.
+/// A violation ends the worker process of its run. The command continues with a new process and keeps the
+/// whole message.
 #[cfg(feature = "canaries")]
 #[test]
 fn the_command_outlives_runs_that_end_their_processes() {
@@ -242,7 +244,7 @@ fn the_command_outlives_runs_that_end_their_processes() {
         assert!(!failures.is_empty() && failures.len() as u64 == report["violations"], "{report}");
         for failure in failures {
             assert_eq!(failure["property"], property, "{failure}");
-            // The same as in this process, to the last word.
+            // The message is exactly the same as that of a run in this process.
             let options = Options { canary: Some(bug), ..Options::of(4000) };
             let seed = failure["seed"].as_u64().expect("a number");
             let violation = quorate_sim::run(seed, &options).expect_err("it is a function of its seed");

@@ -1,6 +1,6 @@
-//! `bench --attack`: the throughput of a group while `f` of its nodes are Byzantine, its primary among them if it has one. The load goes
-//! through the others. In the first third of the measured time all are honest, in the second the liars play their attack, in the third
-//! they are honest again.
+//! `bench --attack` measures the throughput of a group while `f` of its nodes are Byzantine, including its
+//! primary if it has one. The load goes through the other nodes. The attack runs during the middle third of
+//! the measured time, and all nodes are correct before and after it.
 
 use super::record::{TICK, Tick};
 use crate::report::AttackReport;
@@ -10,23 +10,23 @@ use quorate_runtime::http::client::Client;
 use quorate_runtime::io::process;
 use std::time::Duration;
 
-/// Of the calm rate, what counts as being back.
-const BACK: f64 = 0.9;
-/// So long a primary stands still for the sake of another view.
+/// The share of the normal rate at which the group counts as recovered.
+const RECOVERED_SHARE: f64 = 0.9;
+/// How long a primary is paused to force a view change.
 const PAUSE: Duration = Duration::from_secs(1);
-/// A node that takes longer to tell its figures does not tell them.
-const ASK_WITHIN: Duration = Duration::from_secs(2);
-/// Over this time the rate is taken.
+/// The timeout for reading a node's metrics.
+const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The window over which the rate is measured.
 const WINDOW: Duration = Duration::from_secs(1);
 
-/// How many of so many nodes may lie.
+/// Returns the number of Byzantine nodes that a group of this size tolerates.
 pub fn attackers_max(nodes: usize) -> usize {
     nodes.saturating_sub(1) / 3
 }
 
-/// Whom an attack is played in.
+/// The group under attack.
 pub struct Group<'a> {
-    /// Of each node, in the order in which they lead.
+    /// The process id of each node, in the order in which the nodes lead.
     pub processes: &'a [u32],
     /// The address of each node's admin endpoint.
     pub admins: &'a [String],
@@ -34,31 +34,33 @@ pub struct Group<'a> {
     pub leader: usize,
 }
 
-/// Which processes lie, and when, counted from the beginning of the measured time.
+/// Which processes attack, and when. Times count from the start of the measured time.
 #[derive(Clone, Debug)]
 pub struct Attack {
     /// The attack's name.
     pub name: String,
-    /// Who plays it: started with `--byzantine-waits`.
+    /// The process ids of the attackers, which were started with `--byzantine-waits`.
     pub attackers: Vec<u32>,
     admins: Vec<String>,
-    /// A correct primary that stands still for a while, where the lie is about the next view.
+    /// A correct primary that is paused for a while, if the attack targets a view change.
     paused: Option<u32>,
-    /// A correct node that stands still until the attack begins, where the lie is about states: then it needs one.
+    /// A correct node that is paused until the attack begins, if the attack targets state transfer. The node
+    /// then needs a transfer.
     absent: Option<u32>,
     begins: Duration,
     ends: Duration,
 }
 
 impl Attack {
-    /// In the middle of the measured time, by the primaries of this view and the next ones; by those of the next ones, if it is about them
-    /// or told to this one.
+    /// Plans an attack for the middle third of the measured time. The attackers are the primaries of the
+    /// current and the following views. If the attack targets a new view or is played by voters, they start
+    /// with the next view's primary.
     pub fn amid(name: &str, group: &Group, measured: Duration) -> Attack {
         let nodes = group.processes.len();
         let attack = attacks::Attack::ALL.iter().find(|attack| attack.name() == name);
-        let is_of_new_view = attack.is_some_and(|attack| attack.is_of_a_new_view());
-        let is_of_voter = attack.is_some_and(|attack| attack.is_of_a_voter());
-        let is_of_state = attack.is_some_and(|attack| attack.is_of_a_state());
+        let is_of_new_view = attack.is_some_and(|attack| attack.needs_view_change());
+        let is_of_voter = attack.is_some_and(|attack| attack.falsifies_relayed_votes());
+        let is_of_state = attack.is_some_and(|attack| attack.needs_state_transfer());
         let first = group.leader + usize::from(is_of_new_view || is_of_voter);
         let places = || (first..).take(attackers_max(nodes)).map(|place| place % nodes);
         Attack {
@@ -66,27 +68,28 @@ impl Attack {
             attackers: places().map(|place| group.processes[place]).collect(),
             admins: places().map(|place| group.admins[place].clone()).collect(),
             paused: is_of_new_view.then(|| group.processes[group.leader]),
-            // Whoever leads last.
+            // The node that leads last.
             absent: is_of_state.then(|| group.processes[(group.leader + nodes - 1) % nodes]),
             begins: measured / 3,
             ends: measured * 2 / 3,
         }
     }
 
-    /// Whether a client of this process is answered all the time but for what the others endure.
+    /// Whether this process can serve the load, because it is neither an attacker nor paused until the attack
+    /// begins.
     pub fn spares(&self, process: u32) -> bool {
         !self.attackers.contains(&process) && self.absent != Some(process)
     }
 
-    /// Plays it from a thread of its own: the load must not wait.
+    /// Runs the attack on its own thread, so that the load does not wait.
     pub fn play(self) {
         std::thread::spawn(move || {
-            // Whoever has ended lies no more: the figures show it.
-            let tell_all =
+            // A process that has exited stops attacking, which the figures show.
+            let signal_all =
                 |tell: fn(u32) -> bool| self.attackers.iter().filter(|attacker| tell(**attacker)).count();
             self.absent.map(process::pause);
             std::thread::sleep(self.begins);
-            tell_all(process::user_signal_1);
+            signal_all(process::user_signal_1);
             self.absent.map(process::resume);
             if let Some(primary) = self.paused {
                 process::pause(primary);
@@ -96,14 +99,15 @@ impl Attack {
             std::thread::sleep(
                 self.ends.saturating_sub(self.begins + self.paused.map_or(Duration::ZERO, |_| PAUSE)),
             );
-            tell_all(process::user_signal_2);
+            signal_all(process::user_signal_2);
         });
     }
 
-    /// How many lies its liars have told; none that does not say so.
+    /// Returns the attackers' total number of faulty actions. An attacker that does not report its metrics
+    /// counts as 0.
     fn faulty_actions(&self) -> u64 {
         let count = |admin: &String| {
-            let text = Client::new(admin, ASK_WITHIN, None)
+            let text = Client::new(admin, METRICS_TIMEOUT, None)
                 .get("/metrics")
                 .map_or(String::new(), |reply| reply.body);
             let lines = text.lines().filter(|line| line.starts_with("quorate_lies_total"));
@@ -122,7 +126,7 @@ impl Attack {
         let calm_per_s = between(Duration::ZERO, self.begins);
         let middle = (self.begins + self.ends) / 2;
         let attacked_per_s = between(middle, self.ends);
-        let is_back = |at: &Duration| BACK * calm_per_s <= between(*at, *at + WINDOW);
+        let is_recovered = |at: &Duration| RECOVERED_SHARE * calm_per_s <= between(*at, *at + WINDOW);
         let starts = |from: Duration, to: Duration| {
             let until = to.checked_sub(WINDOW);
             ticks.iter().map(|tick| tick.at).filter(move |at| from <= *at && until.is_some_and(|u| *at <= u))
@@ -137,14 +141,14 @@ impl Attack {
             attacked_per_s,
             share: attacked_per_s / calm_per_s.max(1.0),
             pause_ms: pause(ticks, self.begins).as_secs_f64() * 1e3,
-            back_amid_ms: starts(self.begins, self.ends).find(is_back).map(|at| ms(at, self.begins)),
-            back_ms: starts(self.ends, last).find(is_back).map(|at| ms(at, self.ends)),
+            back_amid_ms: starts(self.begins, self.ends).find(is_recovered).map(|at| ms(at, self.begins)),
+            back_ms: starts(self.ends, last).find(is_recovered).map(|at| ms(at, self.ends)),
             verified: None,
         }
     }
 }
 
-/// The longest time from then on in which nothing was answered.
+/// Returns the longest time after `from` in which no command succeeded.
 fn pause(ticks: &[Tick], from: Duration) -> Duration {
     let (mut longest, mut empty) = (0u32, 0u32);
     for tick in ticks.iter().filter(|tick| from <= tick.at) {
@@ -155,7 +159,7 @@ fn pause(ticks: &[Tick], from: Duration) -> Duration {
 }
 
 impl AttackReport {
-    /// What stands above the rows of several.
+    /// The header of the Markdown table.
     pub const HEADER: &str = "| attack | faulty actions | normal | under attack | share | longest pause | 90 % again, during attack | after attack | history |\n\
         |---|---|---|---|---|---|---|---|---|\n";
 
@@ -182,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn primaries_lie_and_of_new_views_those_to_come() {
+    fn attackers_are_the_current_or_the_next_primaries() {
         let admins: Vec<String> = (0..7).map(|node| format!("node{node}")).collect();
         let group = Group { processes: &[10, 11, 12, 13, 14, 15, 16], admins: &admins, leader: 6 };
         let attack = |name| Attack::amid(name, &group, Duration::from_secs(3));
@@ -200,7 +204,8 @@ mod tests {
 
     #[test]
     fn shares_and_recoveries_are_read_from_the_timeline() {
-        // 9 seconds: calm at 100 a tick; an attack that stops all for a second, then lets 60 pass; 95 a tick from half a second after it.
+        // 9 seconds at a normal rate of 100 per tick. The attack stops everything for a second and then
+        // allows 60. Half a second after its end the rate is 95.
         let ok = |tick: u32| match tick {
             0..30 => 100,
             30..40 => 0,
@@ -213,7 +218,7 @@ mod tests {
         let endured = Attack::amid("silent", &group, Duration::from_secs(9)).evaluate(&ticks);
         assert_eq!((endured.calm_per_s, endured.attacked_per_s), (1000.0, 600.0));
         assert_eq!((endured.pause_ms, endured.back_amid_ms), (1000.0, None));
-        // A window in which 95 outweigh some ticks of 60 counts.
+        // A window counts as recovered once its ticks of 95 outweigh those of 60.
         assert_eq!(endured.back_ms, Some(400.0));
         assert_eq!(
             endured.row(),

@@ -1,4 +1,4 @@
-//! `quorate bench` and the hidden `quorate limit-node`: arguments, progress, files.
+//! Arguments, progress output and result files of `quorate bench` and the hidden `quorate limit-node`.
 
 mod modes;
 mod remote;
@@ -256,7 +256,7 @@ fn parse_flush_delay(text: &str) -> Result<Duration, String> {
 /// The rate at which commands are offered.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rate {
-    /// As fast as answers come.
+    /// A closed loop: each reply triggers the next command.
     Max,
     /// A fixed number of commands per second.
     PerSecond(u64),
@@ -279,7 +279,7 @@ fn attack_parser() -> PossibleValuesParser {
 }
 
 impl BenchArgs {
-    /// The settings of its own nodes.
+    /// Returns the settings for the local cluster's nodes.
     fn settings(&self) -> Vec<String> {
         let delay = self.flush_delay.map(|delay| format!("log.flush_delay={}", units::show_duration(delay)));
         let mut set: Vec<String> = delay.into_iter().collect();
@@ -298,7 +298,7 @@ impl BenchArgs {
         }
         set
     }
-    /// What the group of its own cluster obeys.
+    /// Returns the protocol of the local cluster.
     fn protocol(&self) -> &str {
         let needed = if self.needs_byzantine() { "pbft" } else { "raft" };
         self.protocol.as_deref().unwrap_or(needed)
@@ -357,10 +357,11 @@ impl BenchArgs {
     fn protocol_kind(&self) -> ProtocolKind {
         ProtocolKind::named(self.protocol()).unwrap_or(ProtocolKind::DEFAULT)
     }
-    /// Each bench of one attack, if several are meant.
+    /// Returns the arguments for one run per attack, if several attacks were selected.
     pub fn of_each_attack(&self) -> Option<Vec<BenchArgs>> {
-        // Only a native client is told what stores reply.
-        let played = attacks_on(self.protocol_kind()).filter(|attack| self.native || !attack.is_of_a_store());
+        // Only a native client sees the replies of the stores.
+        let played =
+            attacks_on(self.protocol_kind()).filter(|attack| self.native || !attack.falsifies_replies());
         let named = match self.attack.iter().any(|name| name == ALL_ATTACKS) {
             true => played.map(|attack| attack.name().to_string()).collect(),
             false => self.attack.clone(),
@@ -372,7 +373,7 @@ impl BenchArgs {
         };
         (1 < count).then(|| named.into_iter().enumerate().map(one).collect())
     }
-    /// The bench that these arguments mean.
+    /// Converts the arguments to the options of a run.
     pub(crate) fn options(&self) -> Result<Options, LoadError> {
         let usual = if self.mix() == Some(Mix::Context) { Arrivals::Bursty } else { Arrivals::Even };
         Ok(Options {
@@ -446,11 +447,13 @@ impl BenchArgs {
 }
 
 impl BenchArgs {
-    /// Keys of a history begin absent. Of servers that ran before only keys of a name that nobody used are known to be.
+    /// Returns the key prefix. A checked history needs keys that start absent, which on existing servers is
+    /// certain only for a fresh prefix.
     fn key_prefix(&self) -> String {
         let namespace = self.remote.namespace();
         match self.script() {
-            // Other workloads leave other types, and other sizes leave vectors that would spoil the recall.
+            // Keys left by other workloads have other types, and vectors left by other sizes would distort
+            // the recall.
             Some(script) => {
                 format!("{}{}-{}:", namespace.unwrap_or(KEY_PREFIX.into()), script.name, self.keys)
             }
@@ -462,7 +465,7 @@ impl BenchArgs {
     }
 }
 
-/// What was typed, without a password.
+/// Returns the command line with the password masked.
 fn command_line() -> String {
     let mut args: Vec<String> = std::env::args().collect();
     if let Some(first) = args.first_mut() {
@@ -498,24 +501,24 @@ pub fn run(
     Ok(outcome)
 }
 
-/// Writes the result in all its forms into `dir`.
+/// Writes all result files into `dir`.
 pub fn write_files(dir: &Path, outcome: &Outcome) -> Result<(), LoadError> {
     saved::write(dir, &outcome.report, &outcome.measured.recorder, outcome.started)
 }
 
-/// A bar on a terminal; nothing elsewhere.
+/// A progress bar, shown only on a terminal.
 struct Progress {
     bar: ProgressBar,
     /// The prefix of the progress message, which names the run when there are several.
     turn: String,
 }
 
-/// Raised by the first Ctrl-C or SIGTERM, so that the own cluster and its files go too, and no further one begins. The second one ends the
-/// process.
+/// Set by the first Ctrl-C or SIGTERM, so that the local cluster and its files are removed and no further run
+/// starts. A second signal ends the process.
 static INTERRUPTED: LazyLock<Arc<AtomicBool>> = LazyLock::new(|| {
     let interrupted = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
-        // Where a signal cannot be handled it ends the process, as it does without us.
+        // If registration fails, the signal keeps its default action and ends the process.
         let _ = flag::register_conditional_default(signal, interrupted.clone());
         let _ = flag::register(signal, interrupted.clone());
     }
@@ -596,7 +599,7 @@ pub struct LimitNodeArgs {
     command_bytes: usize,
 }
 
-/// Runs it until standard input closes.
+/// Runs a baseline process until its standard input closes.
 pub fn run_limit_node(args: &LimitNodeArgs) -> Result<(), LoadError> {
     let options = NodeOptions {
         listen: args.listen.clone(),
@@ -607,7 +610,7 @@ pub fn run_limit_node(args: &LimitNodeArgs) -> Result<(), LoadError> {
         command_bytes: args.command_bytes.max(1),
     };
     let serve = |address: &str, stop: node::Stop| {
-        // Nobody to tell means that the parent is gone, and then so is standard input.
+        // If the write fails, the parent is gone and standard input closes too.
         let _ = writeln!(std::io::stdout(), "ready {address}");
         std::thread::spawn(move || {
             let mut sink = [0; 64];
@@ -722,7 +725,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_is_written_as_in_a_configuration_or_as_other_benches_take_it() {
+    fn durations_accept_units_or_plain_seconds() {
         for (text, millis) in
             [("250ms", 250), ("3s", 3000), ("1.5", 1500), ("2m", 120_000), ("2min", 120_000)]
         {
@@ -731,7 +734,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn invalid_arguments_are_refused() {
         for words in [
             "bench --rate fast",
             "bench -t 3x",

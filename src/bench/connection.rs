@@ -1,4 +1,5 @@
-//! One connection of the load generator: what is written, what is outstanding, and since when.
+//! One connection of the load generator, with its output buffer and the due times of its outstanding
+//! commands.
 
 use super::etcd::Session;
 use super::reply::{Errors, NotResp, Replies, ReplyReader};
@@ -26,17 +27,17 @@ pub(super) fn auth_command(user: Option<&str>, password: Option<&str>) -> Option
 pub(super) enum State {
     /// The connection is not established yet.
     Down,
-    /// The password is on its way.
+    /// Waiting for the reply to `AUTH`.
     Authenticating,
-    /// The request for relaxed order is on its way.
+    /// Waiting for the reply to the request for relaxed order.
     Relaxing,
-    /// The request for a read mode is on its way.
+    /// Waiting for the reply to the request for a read mode.
     ChoosingReadMode,
     /// The connection accepts commands.
     Ready,
 }
 
-/// Like commands that were due at one time.
+/// Consecutive commands with the same step and due time.
 struct Run {
     at: Instant,
     step: Step,
@@ -46,9 +47,9 @@ struct Run {
 pub(super) struct Connection {
     pub(super) fd: Option<Fd>,
     pub(super) state: State,
-    /// Which endpoint it goes to.
+    /// The index of its endpoint.
     pub(super) endpoint: usize,
-    /// Its own index, if it keeps to the keys of one group.
+    /// The connection's own index, if it uses only the keys of one group.
     pub(super) bound_as: Option<usize>,
     /// Commands without a reply. Invariant: the sum of `runs`.
     pub(super) outstanding: usize,
@@ -65,7 +66,7 @@ pub(super) struct Connection {
     /// Kept for its capacity.
     pub(super) parts: Vec<Bytes>,
     pub(super) replies: ReplyReader,
-    /// While it speaks to etcd, what it knows of that.
+    /// The session state, if the server is etcd.
     pub(super) etcd: Option<Session>,
 }
 
@@ -89,7 +90,7 @@ impl Connection {
         }
     }
 
-    /// Writes the next command, which was due at `at`, and returns what it asks.
+    /// Writes the next command, which was due at `at`, and returns its description.
     pub(super) fn write(&mut self, workload: &mut Workload, at: Instant) -> Asked {
         let (asked, step) = match &mut self.etcd {
             None => workload.begin(self.bound_as, &mut self.out),
@@ -102,7 +103,7 @@ impl Connection {
         asked
     }
 
-    /// Takes bytes in; what ended in them.
+    /// Parses received bytes, and counts the replies that they complete.
     pub(super) fn take(&mut self, bytes: &[u8], errors: &mut Errors) -> Result<Replies, NotResp> {
         let Some(session) = &mut self.etcd else { return self.replies.take(bytes, errors) };
         let replies = session.take(bytes, errors);
@@ -110,7 +111,7 @@ impl Connection {
         replies
     }
 
-    /// A command was written whose operation was due at `at`.
+    /// Records that a command was written for an operation that was due at `at`.
     pub(super) fn expect(&mut self, at: Instant, step: Step) {
         self.outstanding += 1;
         match self.runs.back_mut() {
@@ -119,9 +120,10 @@ impl Connection {
         }
     }
 
-    /// The oldest `count` commands have their replies: tells of each run since when it was due.
+    /// Completes the oldest `count` commands. Calls `tell` with the due time, step and number of commands of
+    /// each run.
     pub(super) fn answered(&mut self, count: usize, mut tell: impl FnMut(Instant, Step, u64)) {
-        // A server that answers what was not asked is not believed.
+        // Ignore replies beyond the outstanding commands.
         let mut left = count.min(self.outstanding) as u64;
         self.outstanding -= left as usize;
         while 0 < left {
@@ -156,7 +158,7 @@ impl Connection {
         };
     }
 
-    /// Forgets the lost connection; the next one goes to the next endpoint.
+    /// Resets a lost connection, and selects the next endpoint for it.
     pub(super) fn reset(&mut self, endpoints: usize, replies: ReplyReader) {
         assert_eq!(self.outstanding, 0);
         self.state = State::Down;

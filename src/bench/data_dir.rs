@@ -1,19 +1,20 @@
-//! Where a bench writes: the first real disk among the usual places, in a directory of its own that goes when it ends.
+//! Chooses the data directory of a bench. It is a new directory on the first real disk among the usual
+//! locations, and is removed when the bench ends.
 
 use super::error::LoadError;
 use super::machine::Filesystem;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// A directory of a run. Removed when dropped, unless it is the user's choice to keep it.
+/// The data directory of a run. It is removed on drop unless it is kept.
 pub struct Place {
     dir: PathBuf,
     keep: bool,
 }
 
 impl Place {
-    /// Takes `wanted`, or the first of the temporary directory, /var and the current directory that is a disk and can be written.
-    /// `volatile` accepts memory too.
+    /// Creates the directory under `wanted`, or else under the first writable disk among the temporary
+    /// directory, /var and the current directory. With `volatile`, an in-memory file system is accepted too.
     pub fn choose(wanted: Option<&Path>, volatile: bool) -> Result<Place, LoadError> {
         let candidates = match wanted {
             Some(dir) => vec![dir.to_path_buf()],
@@ -23,7 +24,7 @@ impl Place {
         for candidate in candidates {
             match Place::within(&candidate, wanted.is_some(), volatile) {
                 Ok(place) => return Ok(place),
-                // The first reason is about the place that people expect.
+                // Report the first error, which concerns the location that users expect.
                 Err(error) => refusal = refusal.or(Some(error)),
             }
         }
@@ -50,7 +51,7 @@ impl Place {
         &self.dir
     }
 
-    /// Leaves it where it is, for a look at what went wrong.
+    /// Keeps the directory, to investigate a failure.
     #[cfg(test)]
     pub(crate) fn keep(&mut self) {
         self.keep = true;
@@ -60,7 +61,7 @@ impl Place {
 impl Drop for Place {
     fn drop(&mut self) {
         if !self.keep {
-            // Nothing can be done about what cannot be removed, and the result stands.
+            // A failed removal cannot be fixed here and does not affect the result.
             let _ = std::fs::remove_dir_all(&self.dir);
         }
     }
@@ -76,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn memory_is_refused_unless_nothing_need_be_durable() {
+    fn a_memory_file_system_is_refused_if_writes_must_be_durable() {
         let memory = Path::new("/dev/shm");
         if Filesystem::of(memory).is_some_and(|found| found.is_memory()) {
             let refused = Place::choose(Some(memory), false).err().unwrap();
@@ -92,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_is_found_and_goes_unless_kept() {
+    fn the_directory_is_removed_unless_kept() {
         let mut place = Place::choose(None, true).unwrap();
         let path = place.path().to_path_buf();
         place.keep();

@@ -2,7 +2,7 @@
 
 use super::plan::Plan;
 
-/// `pipeline` commands in a row go to one connection, as many to the next, and so on round.
+/// Assigns commands to connections round-robin, `pipeline` consecutive commands at a time.
 #[derive(Clone, Copy)]
 pub(super) struct Deal {
     /// The number of connections.
@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_command_of_an_open_loop_is_one_connections() {
+    fn every_open_loop_command_has_exactly_one_connection() {
         for (connections, pipeline) in [(3, 1), (4, 5), (1, 7), (2, 2)] {
             let deal = Deal { connections, pipeline };
             for due in 0..60 {

@@ -1,17 +1,17 @@
-//! Why there is no result of a bench, and the exit code that says so.
+//! The errors of a bench, and their exit codes.
 
 use std::path::{Path, PathBuf};
 
-/// Nothing was measured, or not all of it.
+/// An error that prevented or cut short a measurement.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// The plan makes no sense.
+    /// The options are invalid.
     #[error("{0}")]
     Usage(String),
-    /// The load could not be made.
+    /// The load generator failed.
     #[error(transparent)]
     Generate(#[from] GenerateError),
-    /// The kernel gives no ring.
+    /// The I/O driver could not be created.
     #[error(transparent)]
     Driver(#[from] quorate_runtime::io::DriverError),
     /// A file or directory operation failed.
@@ -24,7 +24,7 @@ pub enum LoadError {
         /// The error from the operating system.
         source: std::io::Error,
     },
-    /// Only memory to write to.
+    /// The data directory is on an in-memory file system.
     #[error(
         "{path} is on {kind}, an in-memory file system, so writes would not be durable and results would be too good; choose a disk \
          with --dir, or use --durability none"
@@ -35,7 +35,7 @@ pub enum LoadError {
         /// The type of its file system.
         kind: String,
     },
-    /// A child process did not do what it should.
+    /// A child process failed.
     #[error("{what}; {cure}")]
     Child {
         /// A description of the failure.
@@ -43,7 +43,7 @@ pub enum LoadError {
         /// The suggested remedy.
         cure: String,
     },
-    /// The native client that the load was to go through.
+    /// The native client failed.
     #[error("{why}")]
     Native {
         /// The error message, including its remedy.
@@ -81,7 +81,7 @@ impl LoadError {
     }
 }
 
-/// Why there is no result.
+/// An error of the load generator.
 #[derive(Debug, thiserror::Error)]
 pub enum GenerateError {
     /// A connection could not be established.
@@ -100,7 +100,7 @@ pub enum GenerateError {
         /// The server's error reply.
         text: String,
     },
-    /// It is no server of ours.
+    /// The server's reply is not RESP.
     #[error("{endpoint}: {source}")]
     Reply {
         /// The server's address.
@@ -108,7 +108,7 @@ pub enum GenerateError {
         /// The parse error.
         source: crate::reply::NotResp,
     },
-    /// Ctrl-C, or the process was told to end.
+    /// The bench received Ctrl-C or a termination signal.
     #[error("interrupted: there is no result")]
     Interrupted,
 }

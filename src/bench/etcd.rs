@@ -1,27 +1,28 @@
-//! As much of etcd's way to be asked as a comparison needs: `Put` over gRPC, which is HTTP/2 (RFC 9113) with protobuf inside.
+//! A minimal etcd client for comparisons. It sends `Put` over gRPC, which is protobuf inside HTTP/2 (RFC
+//! 9113).
 //!
-//! Headers are written as any client of gRPC writes them, in full once a connection and by number thereafter. Those of answers are not
-//! read: a `Put` that was carried out answers with a message, one that failed with trailers alone. Answers come in any order and are
-//! counted, not matched.
+//! Like any gRPC client, it sends the headers in full once per connection and by index afterwards. Response
+//! headers are not parsed: a successful `Put` returns a message, and a failed one only trailers. Responses
+//! arrive in any order and are counted, not matched to requests.
 
 use super::reply::{Errors, NotResp, Replies};
 use bytes::{BufMut, BytesMut};
 use std::collections::HashSet;
 
-/// What an endpoint begins with that speaks it.
+/// The prefix of an etcd endpoint.
 pub const SCHEME: &str = "etcd://";
-/// Bytes of a value at most: a stream's first window holds the whole message.
+/// The maximum value size, so that the whole message fits a stream's initial window.
 pub const VALUE_BYTES_MAX: usize = 32 << 10;
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEADER: usize = 9;
-/// Bytes of a frame at most, as long as we do not allow more (section 4.2).
+/// The default maximum frame size, which this client does not raise (section 4.2).
 const FRAME_MAX: usize = 16_384;
-/// What may be sent at first, on a stream and in all (section 6.9.2).
+/// The initial flow-control window of a stream and of the connection (section 6.9.2).
 const WINDOW: i64 = 65_535;
-/// What the server may send in all: so much that it never waits for us.
-const OUR_WINDOW: u32 = (1 << 31) - 1;
-/// Numbers of streams end there (section 5.1.1); a load of an hour does not come that far.
+/// The connection's receive window. It is so large that the server never waits for it.
+const RECEIVE_WINDOW: u32 = (1 << 31) - 1;
+/// The highest stream id (section 5.1.1). An hour of load does not reach it.
 const STREAM_MAX: u32 = (1 << 31) - 1;
 
 const DATA: u8 = 0;
@@ -40,21 +41,21 @@ pub struct Session {
     /// The headers of the next `Put`.
     headers: Vec<u8>,
     next_stream: u32,
-    /// Bytes that may be sent in all.
+    /// The remaining send window of the connection, in bytes.
     window: i64,
     /// Streams that were answered with a message and have not ended.
     answered: HashSet<u32>,
     partial: BytesMut,
-    /// What the protocol itself has to say: acknowledgements.
+    /// Pending acknowledgement frames.
     out: BytesMut,
 }
 
 impl Session {
-    /// A connection that has just been made; `out` gets what is said first.
+    /// Starts a session on a new connection, and writes the preface to `out`.
     pub fn begin(authority: &str, out: &mut BytesMut) -> Session {
         out.put_slice(PREFACE);
         frame(out, SETTINGS, 0, 0, &[]);
-        frame(out, WINDOW_UPDATE, 0, 0, &(OUR_WINDOW - WINDOW as u32).to_be_bytes());
+        frame(out, WINDOW_UPDATE, 0, 0, &(RECEIVE_WINDOW - WINDOW as u32).to_be_bytes());
         Session {
             headers: first_headers(authority),
             next_stream: 1,
@@ -65,7 +66,7 @@ impl Session {
         }
     }
 
-    /// How many writes of that many bytes may be sent now.
+    /// Returns how many writes with these key and value sizes fit the send window.
     pub fn space(&self, key: usize, value: usize) -> usize {
         // Two tags, two lengths of at most three bytes each, and gRPC's own five bytes.
         let each = (key + value + 8 + 5) as i64;
@@ -78,7 +79,7 @@ impl Session {
         let mut message = Vec::with_capacity(key.len() + value.len() + 16);
         field(&mut message, 1, key);
         field(&mut message, 2, value);
-        // Not compressed; then its length.
+        // The flag for an uncompressed message, then the length.
         let mut data = vec![0];
         data.extend_from_slice(&(message.len() as u32).to_be_bytes());
         data.extend_from_slice(&message);
@@ -95,7 +96,7 @@ impl Session {
         self.next_stream += 2;
     }
 
-    /// Takes bytes in, and counts the streams that ended in them.
+    /// Parses received bytes, and counts the streams that they complete.
     pub fn take(&mut self, bytes: &[u8], errors: &mut Errors) -> Result<Replies, NotResp> {
         self.partial.put_slice(bytes);
         let mut replies = Replies::default();
@@ -141,13 +142,13 @@ impl Session {
                 let more = content.try_into().map_or(0, u32::from_be_bytes);
                 self.window += i64::from(more & 0x7fff_ffff);
             }
-            // The server closes the connection itself, which is heard.
+            // The server then closes the connection, which the generator notices.
             GOAWAY => {}
             _ => {}
         }
     }
 
-    /// What the protocol has to say since it was asked last.
+    /// Takes the pending acknowledgement frames.
     pub fn says(&mut self) -> BytesMut {
         self.out.split()
     }
@@ -173,7 +174,8 @@ fn field(message: &mut Vec<u8>, number: u8, bytes: &[u8]) {
     message.extend_from_slice(bytes);
 }
 
-/// The headers of the first `Put`, which the server is to remember (RFC 7541, section 6.2.1).
+/// Encodes the headers of the first `Put`, which the server adds to its dynamic table (RFC 7541, section
+/// 6.2.1).
 fn first_headers(authority: &str) -> Vec<u8> {
     // `:method: POST` and `:scheme: http` are in the static table.
     let mut block = vec![0x83, 0x86];
@@ -182,7 +184,7 @@ fn first_headers(authority: &str) -> Vec<u8> {
         block.push(text.len() as u8);
         block.extend_from_slice(text.as_bytes());
     };
-    // `:path`, `:authority` and `content-type` by their places in that table, `te` by its name.
+    // `:path`, `:authority` and `content-type` are given by their static indexes, and `te` by name.
     for (place, value) in [(4, "/etcdserverpb.KV/Put"), (1, authority), (31, "application/grpc")] {
         block.push(0x40 | place);
         text(&mut block, value);
@@ -193,7 +195,7 @@ fn first_headers(authority: &str) -> Vec<u8> {
     block
 }
 
-/// The same headers by their numbers: what was remembered last is the 62nd (section 2.3.3).
+/// The same headers by index. The newest entry of the dynamic table has index 62 (section 2.3.3).
 const LATER_HEADERS: [u8; 6] = [0x83, 0x86, 0x80 | 65, 0x80 | 64, 0x80 | 63, 0x80 | 62];
 
 #[cfg(test)]
@@ -215,7 +217,7 @@ mod tests {
         assert_eq!(out[..4], [0, 0, headers.len() as u8, HEADERS]);
         assert_eq!(out[FRAME_HEADER..FRAME_HEADER + headers.len()], headers);
         let data = &out[FRAME_HEADER + headers.len()..];
-        // 5 of gRPC, 2 + 3 of the key, 3 + 200 of the value.
+        // 5 bytes for gRPC, 2 + 3 for the key, and 3 + 200 for the value.
         assert_eq!(data[..9], [0, 0, 213, DATA, END_STREAM, 0, 0, 0, 1]);
         assert_eq!(data[9..22], [0, 0, 0, 0, 208, 0x0a, 3, b'k', b'e', b'y', 0x12, 0xc8, 0x01]);
         session.put(b"key", b"v", &mut out);
@@ -228,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_counted_however_they_are_cut() {
+    fn responses_are_counted_however_the_input_is_split() {
         let mut stream = BytesMut::new();
         frame(&mut stream, SETTINGS, 0, 0, &[0, 3, 0, 0, 0, 100]);
         frame(&mut stream, WINDOW_UPDATE, 0, 0, &1000u32.to_be_bytes());
@@ -256,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_http_2_is_refused() {
+    fn input_that_is_not_http_2_is_refused() {
         assert!(session().take(b"HTTP/1.1 400 Bad Request\r\n", &mut Errors::new()).is_err());
     }
 }

@@ -1,9 +1,12 @@
-//! The load generator: one thread, one ring, many connections. Its principal function is `generate_with`.
+//! The load generator, which drives many connections from one thread and one ring. Its entry point is
+//! `generate_with`.
 //!
-//! Closed loop: each connection keeps `in_flight` commands outstanding and sends as many as were just answered, in one send.
-//! Open loop: command `i` is due at `i / rate`, or as its `Timetable` says, on connection `i / pipeline mod connections`, and its latency
-//! counts from then whether it could be sent or not - a stalled server is charged for what it kept waiting (no coordinated omission). What is due needs no queue:
-//! it follows from the clock.
+//! In a closed loop, each connection keeps `in_flight` commands outstanding, and replaces the answered ones
+//! in a single send.
+//!
+//! In an open loop, command `i` is due at `i / rate` or as its `Timetable` says, on connection
+//! `i / pipeline mod connections`. Its latency counts from that time even if it could not be sent, which
+//! avoids coordinated omission. The backlog needs no queue, because it follows from the clock.
 
 mod account;
 mod preload;
@@ -28,50 +31,51 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Connections must stand within this time.
+/// All connections must be established within this time.
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
-/// After the end of the load, answers are waited for this long.
+/// How long to wait for replies after the load ends.
 const DRAIN_WITHIN: Duration = Duration::from_secs(10);
-/// A lost connection is made anew after this time.
+/// The delay before a lost connection is reopened.
 const RECONNECT_AFTER: Duration = Duration::from_millis(10);
-/// In an open loop, what falls due within this time is sent together, and the wait is part of its latency: a finer pace would measure
-/// the generator's system calls, which take the nodes' cores on a small machine.
+/// In an open loop, commands that fall due within this time are sent together, and the wait counts as
+/// latency. A finer pace would measure the generator's system calls, which compete with the nodes for cores
+/// on a small machine.
 const PACE: Duration = Duration::from_micros(200);
 
-/// The name of every operation is its connection; sends have this bit set.
+/// An I/O token is the connection's index, with this bit set for sends.
 const SENDING: u64 = 1 << 32;
 
-/// Where a load stands; an observer hears of each once, in this order.
+/// The phases of a load. An observer is notified of each once, in this order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Phase {
     /// All connections are established, and the load is not measured yet.
     WarmUp,
-    /// What is sent from now on counts.
+    /// Commands sent from now on are measured.
     Measure,
     /// Nothing more is sent.
     Drain,
-    /// All is answered, or given up.
+    /// Every command is answered or abandoned.
     Done,
 }
 
-/// Hears how a load goes on; on the generator's thread, so it must be quick.
+/// Receives the progress of a load. It runs on the generator's thread, so it must be quick.
 pub(crate) trait Observer {
     /// A phase begins.
     fn phase(&mut self, phase: Phase);
-    /// Part of the measured time is over, in thousandths, and this many commands a second were answered in the last tick.
+    /// Reports the elapsed part of the measured time in thousandths, and the rate of the last tick.
     fn progress(&mut self, thousandths: u64, per_second: u64);
     /// Before the first phase: `done` of `total` keys are preloaded.
     fn preloading(&mut self, _done: u64, _total: u64) {}
-    /// Whether the user wants it to end: asked at least once a tick.
+    /// Whether the user wants to stop. It is called at least once per tick.
     fn is_interrupted(&self) -> bool {
         false
     }
 }
 
-/// When the leader was killed (nanoseconds of the monotonic clock); zero while it lives.
+/// When the leader was killed, in nanoseconds of the monotonic clock. Zero until then.
 pub(crate) type KilledAt = Arc<AtomicU64>;
 
-/// What a load has found.
+/// The measurements of a load.
 #[derive(Default)]
 pub struct Measured {
     /// Latencies and timeline.
@@ -96,9 +100,9 @@ pub struct Measured {
     pub texts: Errors,
     /// The number of connections that were lost.
     pub lost: u64,
-    /// From the kill to the first answer to a command sent after it.
+    /// The time from the kill to the first reply to a command sent after it.
     pub recovery: Option<Duration>,
-    /// Keys that anything was asked of, rising; known only where there is a witness.
+    /// The keys that were used, in ascending order. Only filled if a history is recorded.
     pub touched: Vec<u64>,
 }
 
@@ -110,7 +114,7 @@ pub(super) struct Generator<'a> {
     connections: Vec<Connection>,
     measured: Measured,
     killed_at: KilledAt,
-    /// When the load began, and between which times it counts. Known once all connections stand.
+    /// When the load began, and when measuring starts and ends. Set once all connections are established.
     start: Instant,
     measure: Instant,
     end: Instant,
@@ -185,8 +189,9 @@ impl Setup<'_> {
     };
 }
 
-/// Runs `plan` against `endpoints`, on the calling thread. The driver is this load's own: closed connections leave completions in it.
-/// A witness hears of every command, also of those that are not measured.
+/// Runs `plan` against `endpoints` on the calling thread. The driver must not be reused, because closed
+/// connections leave completions in it. The history recorder receives every command, including those that are
+/// not measured.
 #[cfg(test)]
 pub(crate) fn generate(
     driver: &mut dyn Driver,
@@ -287,7 +292,7 @@ impl<'a> Generator<'a> {
         }
     }
 
-    /// Makes all connections, and sends the password on them.
+    /// Opens all connections and authenticates them.
     fn connect(&mut self) -> Result<(), GenerateError> {
         (0..self.connections.len()).for_each(|index| self.dial(index));
         let mut completions = Vec::new();
@@ -331,7 +336,8 @@ impl<'a> Generator<'a> {
             self.take(&mut completions)?;
             match phase {
                 Phase::Drain if self.end.after(self.timeout) <= now => break,
-                // What fell due before the end is still sent: leaving it out would spare a slow server its worst latencies.
+                // Commands that fell due before the end are still sent. Leaving them out would hide a slow
+                // server's worst latencies.
                 _ => self.fall_due(now),
             }
             if phase == Phase::Drain && self.is_quiet() {
@@ -353,7 +359,7 @@ impl<'a> Generator<'a> {
         Ok(())
     }
 
-    /// When to look again although nothing has come.
+    /// Returns when to wake up if no I/O completes.
     fn wake_at(&self, phase: Phase) -> Instant {
         let tick = match phase {
             Phase::WarmUp => self.measure,
@@ -401,7 +407,7 @@ impl<'a> Generator<'a> {
         connections.all(|(index, connection)| connection.outstanding == 0 && self.unsent(index) == 0)
     }
 
-    /// Commands of a connection that have fallen due and were not sent.
+    /// Returns the number of a connection's commands that are due but not yet sent.
     fn unsent(&self, index: usize) -> u64 {
         let deal = Deal::of(self.plan);
         deal.fallen(index as u64, self.due).saturating_sub(self.connections[index].issued)
@@ -422,18 +428,19 @@ impl<'a> Generator<'a> {
                     let replies =
                         replies.map_err(|source| GenerateError::Reply { endpoint: endpoint(), source })?;
                     self.answered(index, replies)?;
-                    // The protocol may have something to say of its own.
-                    self.soil(index);
+                    // An etcd session may have acknowledgements to send.
+                    self.mark_dirty(index);
                 }
                 Outcome::Sent { parts, .. } => {
                     let connection = &mut self.connections[index];
                     (connection.sending, connection.parts) = (false, parts);
-                    self.soil(index);
+                    self.mark_dirty(index);
                 }
-                // The receive of a broken connection ends too, and that is what says so. What was written since waits for this.
+                // The receive on a broken connection fails too, and reports the loss. Data written meanwhile
+                // was waiting for this completion.
                 Outcome::Failed { .. } if sending => {
                     self.connections[index].sending = false;
-                    self.soil(index);
+                    self.mark_dirty(index);
                 }
                 Outcome::Closed { .. } => self.lost(index, None)?,
                 Outcome::Failed { error, .. } => self.lost(index, Some(error))?,
@@ -486,7 +493,7 @@ impl<'a> Generator<'a> {
                 }
             }
         }
-        self.soil(index);
+        self.mark_dirty(index);
     }
 
     /// Issues what has fallen due since the last turn, or in a closed loop what a burst adds.
@@ -508,7 +515,7 @@ impl<'a> Generator<'a> {
         (first..last).for_each(|turn| self.issue((turn % connections) as usize));
     }
 
-    /// Takes in that replies have come, and sends as many commands anew.
+    /// Records replies, and issues as many new commands.
     fn answered(&mut self, index: usize, mut replies: Replies) -> Result<(), GenerateError> {
         let connection = &mut self.connections[index];
         let mut answers = connection.replies.answers();
@@ -528,7 +535,7 @@ impl<'a> Generator<'a> {
             self.prepare(index);
         }
         let now = self.driver.now();
-        self.testify(index, now, &answers);
+        self.record_history(index, now, &answers);
         match &mut self.preload {
             Some(preload) => preload.answered(index, now, &answers),
             None => self.count_replies(index, now, replies),
@@ -537,8 +544,8 @@ impl<'a> Generator<'a> {
         Ok(())
     }
 
-    /// Tells the witness, if there is one, what these answers answer.
-    fn testify(&mut self, index: usize, now: Instant, answers: &[Answer]) {
+    /// Passes these replies to the history recorder, if there is one.
+    fn record_history(&mut self, index: usize, now: Instant, answers: &[Answer]) {
         let Some(recording) = &mut self.recording else { return };
         let killed_at = Instant(self.killed_at.load(Ordering::Relaxed));
         for answer in answers {
@@ -560,7 +567,7 @@ impl<'a> Generator<'a> {
         }
         self.prepare(index);
         self.issue(index);
-        self.soil(index);
+        self.mark_dirty(index);
     }
 
     fn prepare(&mut self, index: usize) {
@@ -569,7 +576,8 @@ impl<'a> Generator<'a> {
         self.ready += usize::from(connection.state == State::Ready);
     }
 
-    /// The connection is gone, or could not be made. Before the load begins that is an error; afterwards another endpoint is tried.
+    /// Handles a lost or failed connection. Before the load begins this is an error. Afterwards the next
+    /// endpoint is tried.
     fn lost(&mut self, index: usize, error: Option<std::io::Error>) -> Result<(), GenerateError> {
         let connection = &mut self.connections[index];
         if self.start == Instant(u64::MAX) {
@@ -596,7 +604,7 @@ impl<'a> Generator<'a> {
         Ok(())
     }
 
-    /// Makes lost connections anew whose time has come.
+    /// Reopens the lost connections whose retry time has come.
     fn redial(&mut self) {
         let now = self.driver.now();
         while let Some(place) = self.retries.iter().position(|(at, _)| *at <= now) {
@@ -610,7 +618,7 @@ impl<'a> Generator<'a> {
         self.driver.submit(Op::Connect { address }, Token { agent: 0, value: index as u64 });
     }
 
-    fn soil(&mut self, index: usize) {
+    fn mark_dirty(&mut self, index: usize) {
         let connection = &mut self.connections[index];
         if !connection.dirty && !connection.sending && !connection.out.is_empty() {
             connection.dirty = true;
@@ -618,7 +626,7 @@ impl<'a> Generator<'a> {
         }
     }
 
-    /// Sends what was written: one send a connection.
+    /// Sends the buffered commands, with one send per connection.
     fn flush(&mut self) {
         for index in self.dirty.drain(..) {
             let connection = &mut self.connections[index];
@@ -641,14 +649,14 @@ impl<'a> Generator<'a> {
     }
 }
 
-/// Answers are kept only for somebody who holds them against what was asked.
+/// Returns a reply reader, which keeps the replies only if a history is recorded.
 fn reader(recording: &Option<Recording<'_>>) -> ReplyReader {
     if recording.is_some() { ReplyReader::keeping() } else { ReplyReader::default() }
 }
 
-/// For one load: what is left in it goes with it.
+/// Creates a driver for one load. Leftover completions are dropped with it.
 pub(super) fn own_driver() -> Result<Box<dyn Driver>, LoadError> {
-    // One buffer for each of many connections that are answered together.
+    // Enough buffers for many connections that get replies at the same time.
     let options = UringOptions {
         receive_buffers: 64,
         receive_bytes: 4096,

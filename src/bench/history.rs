@@ -1,6 +1,7 @@
-//! What a load saw, operation by operation: for whoever holds it against what a store may answer.
+//! Records every operation of a load, so that a checker can verify the history.
 //!
-//! The load knows no checker: [`HistoryRecorder`] is what it tells, `Recording` how a connection pairs its answers with what it asked.
+//! The load generator knows no checker and reports to a [`HistoryRecorder`]. `Recording` pairs each
+//! connection's replies with its requests.
 
 use super::reply::Answer;
 use super::workload::{Asked, Workload};
@@ -14,39 +15,39 @@ pub enum Ended {
     Done,
     /// It certainly had no effect.
     Refused,
-    /// It may have had an effect, or have it later, or never.
+    /// It may have taken effect, or may do so later, or never.
     Unknown,
 }
 
-/// One operation, from before it was sent until after its answer came, or was given up.
+/// One operation. Its interval starts before it was sent, and ends after it was answered or abandoned.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Seen<'a> {
-    /// Who asked. Operations of one client overlap: it does not wait for an answer.
+    /// The client. Its operations overlap, because it does not wait for replies.
     pub client: u64,
     /// The key that was read or written.
     pub key: &'a str,
-    /// What was written; none for a read.
+    /// The value written, or `None` for a read.
     pub wrote: Option<&'a [u8]>,
-    /// What was read, if anything was there.
+    /// The value read, if the key had one.
     pub read: Option<&'a [u8]>,
     /// The operation's outcome.
     pub ended: Ended,
-    /// Nanoseconds of the monotonic clock.
+    /// The start time, in nanoseconds of the monotonic clock.
     pub start: u64,
     /// The end time on the same clock. Invariant: `start <= end`.
     pub end: u64,
 }
 
-/// Hears of every operation of a load, on the load's thread.
+/// Receives every operation of a load, on the load's thread.
 pub trait HistoryRecorder {
-    /// An operation has ended.
+    /// Records an operation that has ended.
     fn ended(&mut self, operation: &Seen<'_>);
 }
 
-/// What a load tells its witness, and what remains to be told.
+/// Tracks pending operations and reports each to the history recorder when it ends.
 pub(super) struct Recording<'a> {
     history: &'a mut dyn HistoryRecorder,
-    /// What each connection has asked, in order, and when.
+    /// Each connection's pending requests in order, with their start times.
     asked: Vec<VecDeque<(Instant, Asked)>>,
     touched: HashSet<u64>,
 }
@@ -60,13 +61,13 @@ impl<'a> Recording<'a> {
         }
     }
 
-    /// A connection is about to send this.
+    /// Records a request that a connection is about to send.
     pub(super) fn asks(&mut self, connection: usize, at: Instant, asked: Asked) {
         self.touched.insert(asked.key);
         self.asked[connection].push_back((at, asked));
     }
 
-    /// The oldest question of a connection has its answer. Says when a write was asked that was carried out.
+    /// Completes a connection's oldest request. Returns its start time if it was a successful write.
     pub(super) fn answered(
         &mut self,
         workload: &Workload,
@@ -74,7 +75,7 @@ impl<'a> Recording<'a> {
         now: Instant,
         answer: &Answer,
     ) -> Option<Instant> {
-        // A server that answers what was not asked is not believed.
+        // Ignore a reply without a pending request.
         let (at, asked) = self.asked[connection].pop_front()?;
         let key = workload.key_name(asked.key);
         let wrote = asked.write.map(Workload::fresh);
@@ -85,7 +86,7 @@ impl<'a> Recording<'a> {
         };
         let read = match answer {
             Answer::Value(value) => Some(workload.recorded_value(value)),
-            // To a read it is no value of ours, and so belongs to no write.
+            // As the result of a read, this matches no write.
             Answer::Done => Some(&b"an answer that is no value"[..]),
             Answer::Nil | Answer::Refused | Answer::Unknown => None,
         };
@@ -101,14 +102,14 @@ impl<'a> Recording<'a> {
         (ended == Ended::Done && asked.write.is_some()).then_some(at)
     }
 
-    /// Nothing of what a connection has asked will be answered.
+    /// Ends all pending requests of a connection with an unknown outcome.
     pub(super) fn lost(&mut self, workload: &Workload, connection: usize, now: Instant) {
         while !self.asked[connection].is_empty() {
             self.answered(workload, connection, now, &Answer::Unknown);
         }
     }
 
-    /// Keys that anything was asked of, rising.
+    /// Returns the keys that were used, in ascending order.
     pub(super) fn touched(&self) -> Vec<u64> {
         let mut keys: Vec<u64> = self.touched.iter().copied().collect();
         keys.arrange();

@@ -1,6 +1,7 @@
-//! Whether the machine stood still under a load: its disk held requests and ended none, or its host took a core away. No durable write is
-//! answered meanwhile, so a tail of latencies that is as long is no matter of the protocol. Read from the kernel's counters
-//! (`Documentation/block/stat.rst`; `steal` in proc_stat(5)): it costs the disk nothing.
+//! Detects stalls of the machine during a load: the disk had requests in flight but completed none, or the
+//! hypervisor took a core away. No durable write is answered during a stall, so a latency tail of the same
+//! length is not caused by the protocol. The data comes from kernel counters (`Documentation/block/stat.rst`,
+//! and `steal` in proc_stat(5)), which adds no disk load.
 
 use crossbeam::channel::{RecvTimeoutError, Sender, bounded};
 use quorate_runtime::io::clock;
@@ -10,18 +11,18 @@ use std::path::Path;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// How often the counters are read. A standstill is taken for shorter than it was, by up to twice as much.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
-/// Shorter ones are not counted.
+/// The sampling interval. A stall is underestimated by up to twice this time.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
+/// Shorter stalls are not counted.
 const STALL_MIN: Duration = Duration::from_millis(50);
-/// Places among the counters: of reads, writes, discards and flushes that have ended, and of requests under way.
-const ENDED: [usize; 4] = [0, 4, 11, 15];
-const HELD: usize = 8;
-/// The place of stolen time in a core's line, and its unit (`USER_HZ`).
+/// The field indexes of completed reads, writes, discards and flushes, and of requests in flight.
+const COMPLETED_FIELDS: [usize; 4] = [0, 4, 11, 15];
+const IN_FLIGHT_FIELD: usize = 8;
+/// The field index of stolen time in a core's line, and its unit (`USER_HZ`).
 const STOLEN: usize = 8;
 const STOLEN_TICK: Duration = Duration::from_millis(10);
 
-/// The times of 50 ms and more in which a disk ended none of the requests that it held, or a core did not run.
+/// The periods of at least 50 ms in which a busy disk completed no request, or a core did not run.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, PartialEq, Eq)]
 pub struct HostStalls {
     /// The number of stalls.
@@ -33,10 +34,10 @@ pub struct HostStalls {
 }
 
 impl HostStalls {
-    fn of_disk(looks: Looks) -> HostStalls {
+    fn of_disk(samples: Samples) -> HostStalls {
         let mut all = HostStalls::default();
         let (mut first, mut last, mut before) = (Duration::ZERO, Duration::ZERO, None);
-        for (at, counters) in looks {
+        for (at, counters) in samples {
             let ended = ended_while_busy(&counters);
             if ended.is_none() || ended != before {
                 all.add(last - first);
@@ -48,10 +49,10 @@ impl HostStalls {
         all
     }
 
-    /// A core tells all that was taken from it at once, when it runs again.
-    fn of_cores(looks: Looks) -> HostStalls {
+    /// A core reports all its stolen time at once, when it runs again.
+    fn of_cores(samples: Samples) -> HostStalls {
         let (mut all, mut before) = (HostStalls::default(), Vec::new());
-        for (_, stat) in looks {
+        for (_, stat) in samples {
             let stolen = stolen_ticks(&stat);
             let most = stolen.iter().zip(&before).map(|(now, before)| now.saturating_sub(*before)).max();
             all.add(STOLEN_TICK * most.unwrap_or(0) as u32);
@@ -69,29 +70,31 @@ impl HostStalls {
     }
 }
 
-/// How many requests a disk has ended, if it holds any.
+/// Returns the number of requests that a disk has completed, or `None` if it has none in flight.
 fn ended_while_busy(counters: &str) -> Option<u64> {
     let counters: Vec<u64> = counters.split_whitespace().map_while(|word| word.parse().ok()).collect();
-    (*counters.get(HELD)? != 0).then(|| ENDED.iter().filter_map(|place| counters.get(*place)).sum())
+    (*counters.get(IN_FLIGHT_FIELD)? != 0)
+        .then(|| COMPLETED_FIELDS.iter().filter_map(|place| counters.get(*place)).sum())
 }
 
-/// Of each core, the ticks in which it had work and its host ran something else.
+/// Returns for each core the ticks in which it had work but the hypervisor ran something else.
 fn stolen_ticks(stat: &str) -> Vec<u64> {
     let cores = stat.lines().filter(|line| line.starts_with("cpu") && !line.starts_with("cpu "));
     cores.filter_map(|line| line.split_whitespace().nth(STOLEN)?.parse().ok()).collect()
 }
 
-/// When a file was read, and what stood in it.
-type Looks<'a> = &'a mut dyn Iterator<Item = (Duration, String)>;
+/// Samples of a file, each with its time and contents.
+type Samples<'a> = &'a mut dyn Iterator<Item = (Duration, String)>;
 
-/// A thread that looks at counters of the kernel, until this is dropped.
+/// A thread that samples kernel counters until this is dropped.
 pub(super) struct StallMonitor {
-    goes_on: Sender<()>,
+    keep_running: Sender<()>,
     thread: JoinHandle<HostStalls>,
 }
 
 impl StallMonitor {
-    /// Of the disk that `dir` lies on; `None` where its file system names none, as in a container.
+    /// Starts watching the disk that holds `dir`. Returns `None` if the file system has no block device, as
+    /// in a container.
     pub(super) fn of_disk(dir: &Path) -> Option<StallMonitor> {
         let device = dir.metadata().ok()?.dev();
         let path = format!("/sys/dev/block/{}:{}/stat", libc::major(device), libc::minor(device));
@@ -103,21 +106,21 @@ impl StallMonitor {
         StallMonitor::begin("/proc/stat".to_string(), HostStalls::of_cores)
     }
 
-    fn begin(path: String, find: fn(Looks) -> HostStalls) -> Option<StallMonitor> {
+    fn begin(path: String, find: fn(Samples) -> HostStalls) -> Option<StallMonitor> {
         let read = move || std::fs::read_to_string(&path).ok();
         read()?;
-        let ((goes_on, end), begun) = (bounded(0), clock::monotonic());
-        let mut looks = std::iter::from_fn(move || match end.recv_timeout(LOOK_EVERY) {
+        let ((keep_running, end), begun) = (bounded(0), clock::monotonic());
+        let mut samples = std::iter::from_fn(move || match end.recv_timeout(SAMPLE_INTERVAL) {
             Err(RecvTimeoutError::Timeout) => Some((clock::monotonic().since(begun), read()?)),
             _ => None,
         });
         let thread =
-            std::thread::Builder::new().name("lookout".into()).spawn(move || find(&mut looks)).ok()?;
-        Some(StallMonitor { goes_on, thread })
+            std::thread::Builder::new().name("lookout".into()).spawn(move || find(&mut samples)).ok()?;
+        Some(StallMonitor { keep_running, thread })
     }
 
     pub(super) fn end(self) -> Option<HostStalls> {
-        drop(self.goes_on);
+        drop(self.keep_running);
         self.thread.join().ok()
     }
 }
@@ -126,28 +129,29 @@ impl StallMonitor {
 mod tests {
     use super::*;
 
-    /// Of a disk that has ended so many writes, and holds so many, look after look.
-    fn standstills(looks: &[(u64, u64)]) -> HostStalls {
-        let counters =
-            looks.iter().map(|(ended, held)| format!("  7 0 56 1  {ended} 0 80 3  {held} 9 9 0 0 0 0 2 1\n"));
-        HostStalls::of_disk(&mut (1..).map(|at| LOOK_EVERY * at).zip(counters))
+    /// Returns the stalls for samples of a disk's completed and in-flight writes.
+    fn disk_stalls(samples: &[(u64, u64)]) -> HostStalls {
+        let counters = samples
+            .iter()
+            .map(|(ended, held)| format!("  7 0 56 1  {ended} 0 80 3  {held} 9 9 0 0 0 0 2 1\n"));
+        HostStalls::of_disk(&mut (1..).map(|at| SAMPLE_INTERVAL * at).zip(counters))
     }
 
     #[test]
-    fn a_disk_that_is_idle_or_busy_does_not_stand_still() {
-        assert_eq!(standstills(&[(5, 0); 9]).count, 0);
-        assert_eq!(standstills(&(0..9).map(|ended| (ended, 3)).collect::<Vec<_>>()).count, 0);
-        assert_eq!(standstills(&[[(5, 0); 3], [(5, 1); 3], [(6, 1); 3]].concat()).count, 0);
+    fn an_idle_or_busy_disk_has_no_stalls() {
+        assert_eq!(disk_stalls(&[(5, 0); 9]).count, 0);
+        assert_eq!(disk_stalls(&(0..9).map(|ended| (ended, 3)).collect::<Vec<_>>()).count, 0);
+        assert_eq!(disk_stalls(&[[(5, 0); 3], [(5, 1); 3], [(6, 1); 3]].concat()).count, 0);
     }
 
     #[test]
-    fn one_that_holds_requests_and_ends_none_does_also_when_the_load_ends_first() {
-        let looks = [&[(5, 2); 6][..], &[(7, 0)], &[(7, 1); 4]].concat();
-        assert_eq!(standstills(&looks), HostStalls { count: 2, total_ms: 160, longest_ms: 100 });
+    fn a_disk_that_completes_no_request_stalls_even_at_the_end_of_the_load() {
+        let samples = [&[(5, 2); 6][..], &[(7, 0)], &[(7, 1); 4]].concat();
+        assert_eq!(disk_stalls(&samples), HostStalls { count: 2, total_ms: 160, longest_ms: 100 });
     }
 
     #[test]
-    fn a_core_stands_still_when_much_is_taken_from_it_at_once() {
+    fn a_jump_in_stolen_time_is_a_core_stall() {
         let stolen = [(900, 700), (904, 704), (914, 712), (914, 712), (915, 717)];
         let stat = |(one, other)| {
             let line = |name, ticks| format!("{name} 1 2 3 4 5 6 7 {ticks} 0 0\n");

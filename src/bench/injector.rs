@@ -93,7 +93,8 @@ impl Injector<'_> {
     fn choose(&self, victim: Victim) -> Option<usize> {
         let is_healthy = |node: &usize| self.active[*node].is_none();
         let leader = || {
-            // A frozen node does not answer, and a partitioned one may still believe that it leads.
+            // A paused node does not answer, and one cut off by a network split may still believe that it
+            // leads.
             let is_reachable = |node: &usize| matches!(self.active[*node], None | Some(Action::SlowDisk(_)));
             let nodes: Vec<usize> = (0..self.active.len()).filter(is_reachable).collect();
             let all = self.cluster.endpoints();
@@ -133,7 +134,7 @@ impl Injector<'_> {
         Ok(())
     }
 
-    /// Stalls the links of a node, or restores those that do not lead to another partitioned node.
+    /// Stalls the links of a node, or restores those that do not lead to another node that is cut off.
     fn cut_off(&self, node: usize, stall: bool) -> Result<(), LoadError> {
         let changes = |peer: &usize| *peer != node && self.active[*peer] != Some(Action::Split);
         (0..self.active.len())

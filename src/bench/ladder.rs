@@ -32,7 +32,7 @@ pub(super) struct Ladder {
     pub slo: String,
     #[serde(flatten)]
     pub cluster: LadderRun,
-    /// The same ladder on the bare machine, with `--limit`.
+    /// The same ladder for the hardware baseline, with `--limit`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub baseline: Option<LadderRun>,
     #[serde(skip_serializing_if = "Option::is_none")]

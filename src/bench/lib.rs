@@ -1,10 +1,9 @@
-//! The benchmark harness. It measures a cluster and compares it with a hardware baseline, the same I/O
-//! without protocol logic.
+//! The benchmark harness. It measures a cluster and compares it with a hardware baseline, which does the same
+//! I/O without protocol logic.
 //!
-//! `run` starts a cluster of real processes or uses given endpoints.
-//! `generate` produces the load on one thread and one ring, and `team` on several.
-//! [`Report`] holds the
-//! result. The harness is not part of the data plane, and treats nodes only as processes that speak RESP.
+//! `run` starts a cluster of real processes or uses given endpoints. `generate` produces the load on one
+//! thread and one ring, and `team` on several. [`Report`] holds the result. The harness is not part of the
+//! data plane, and treats nodes only as processes that speak RESP.
 
 pub mod cli;
 pub mod data_dir;

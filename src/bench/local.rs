@@ -1,7 +1,8 @@
-//! A cluster of this machine for the length of a bench: real processes of the same program, durable unless told otherwise.
+//! Runs a local cluster for the duration of a bench. Its nodes are real processes of the same program, and
+//! are durable by default.
 //!
-//! It is made by the program's own commands, `init` and `start`, so that what is measured is what people run. No child outlives us: it
-//! ends when its standard input closes.
+//! The cluster is created with `init` and `start`, so the bench measures what users run. No child outlives
+//! the bench, because each stops when its standard input closes.
 
 use super::error::LoadError;
 use super::launch::{self, Process};
@@ -27,17 +28,17 @@ use std::time::Duration;
 const GROUPS_WITHIN: Duration = Duration::from_secs(30);
 /// A leader must be elected within this time.
 const LEADER_WITHIN: Duration = Duration::from_secs(10);
-/// Between two questions who leads.
-const ASK_EVERY: Duration = Duration::from_millis(20);
+/// The interval between queries for the leader.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Half of the default, for a faster start. With much smaller segments, a run would measure how fast the file system creates files.
 const SEGMENT_SIZE: &str = "32MiB";
-/// Ranges of ports that are tried.
+/// The number of port ranges to try.
 const PORT_TRIES: usize = 50;
 
 /// The settings of a local cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct ClusterOptions {
-    /// Which program; ours, unless another build is compared.
+    /// The binary to run. It is the current one, unless another build is compared.
     pub program: PathBuf,
     /// The directory that holds the nodes' files.
     pub dir: PathBuf,
@@ -49,13 +50,13 @@ pub(crate) struct ClusterOptions {
     pub spin: bool,
     /// Further settings, `KEY=VALUE`.
     pub set: Vec<String>,
-    /// Every link goes through a proxy that behaves so.
+    /// If set, every link goes through a proxy with this shape.
     pub wan: Option<Shape>,
-    /// Their group is Byzantine-tolerant, and knows a native client.
+    /// Whether the group is Byzantine-tolerant and has a native client.
     pub native: bool,
-    /// Every node is ready to play this attack, and waits.
+    /// The attack that every node prepares and then waits to start.
     pub attack: Option<String>,
-    /// And this variant of it.
+    /// The variant of the attack.
     pub variant: u64,
 }
 
@@ -63,16 +64,16 @@ pub(crate) struct ClusterOptions {
 pub(crate) struct Cluster {
     native: Option<NativeClient>,
     nodes: Vec<Node>,
-    /// Ends behind the nodes.
+    /// Declared after the nodes, so that it is dropped after them.
     wan: Option<Wan>,
     options: ClusterOptions,
     token_file: PathBuf,
 }
 
-/// The native client that a cluster knows: whoever makes the load is it (`run::AsNative`).
+/// The cluster's native client, which the load generator acts as (`run::AsNative`).
 #[derive(Clone, Debug)]
 pub struct NativeClient {
-    /// The cluster, as one of its nodes knows it.
+    /// The configuration file of one of the nodes.
     pub config: PathBuf,
     /// The file that holds the client's private key.
     pub key_file: PathBuf,
@@ -90,7 +91,7 @@ struct Node {
     log: PathBuf,
 }
 
-/// What `init -o json` says.
+/// The output of `init -o json`.
 #[derive(Deserialize)]
 struct Layout {
     nodes: Vec<NodeLayout>,
@@ -115,13 +116,13 @@ struct NodeLayout {
 }
 
 impl Cluster {
-    /// Makes a cluster and waits until it serves.
+    /// Creates a cluster and waits until it serves.
     #[cfg(test)]
     pub fn start(options: &ClusterOptions) -> Result<Cluster, LoadError> {
         Cluster::start_with(options, Topology::SINGLE)
     }
 
-    /// The same with groups and shards. It waits only for group 1.
+    /// Starts a cluster with the given groups and shards. It waits only for group 1.
     pub(super) fn start_with(options: &ClusterOptions, topology: Topology) -> Result<Cluster, LoadError> {
         let layout = init(options, topology)?;
         layout.nodes.iter().try_for_each(|node| add_groups(&node.config, options, topology))?;
@@ -141,7 +142,7 @@ impl Cluster {
         let token_file = layout.token_file;
         let mut cluster = Cluster { native, nodes: Vec::new(), wan, options: options.clone(), token_file };
         for (index, node) in layout.nodes.iter().enumerate() {
-            // Each node has cores of its own; the first core is the load's.
+            // Each node gets its own cores. The first core is left to the load generator.
             cluster.nodes.push(spawn(options, node, index, pin.then_some(index * threads + 1))?);
         }
         for node in &mut cluster.nodes {
@@ -155,27 +156,27 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The native client that it knows, if there is one.
+    /// Returns the native client, if there is one.
     pub fn native(&self) -> Option<&NativeClient> {
         self.native.as_ref()
     }
 
-    /// Where clients connect; the same order as `processes`.
+    /// Returns the client addresses, in the same order as `processes`.
     pub fn endpoints(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.endpoint.clone()).collect()
     }
 
-    /// The nodes' service planes.
+    /// Returns the addresses of the nodes' admin endpoints.
     pub fn admins(&self) -> Vec<String> {
         self.nodes.iter().map(|node| node.admin.clone()).collect()
     }
 
-    /// The nodes' processes.
+    /// Returns the nodes' process ids.
     pub fn processes(&self) -> Vec<u32> {
         self.nodes.iter().map(|node| node.child.id()).collect()
     }
 
-    /// Where the links between its nodes are changed, if a proxy stands between them.
+    /// Returns the control address of the proxy between the nodes, if there is one.
     pub fn control(&self) -> Option<&str> {
         self.wan.as_ref().map(Wan::control)
     }
@@ -222,10 +223,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Which endpoint leads, waiting at most `timeout` for one that does.
+    /// Returns the index of the leader's endpoint, waiting at most `timeout` for a leader.
     pub fn wait_leader(&self, timeout: Duration) -> Result<usize, LoadError> {
         let endpoints = self.endpoints();
-        wait::poll(timeout, ASK_EVERY, || node_info::leader(&endpoints, None), Result::is_ok)
+        wait::poll(timeout, LEADER_POLL_INTERVAL, || node_info::leader(&endpoints, None), Result::is_ok)
             .map_err(|last| LoadError::NoLeader { endpoints: endpoints.join(", "), last })
     }
 }
@@ -246,12 +247,13 @@ impl Node {
     }
 }
 
-/// Pinning pays when every thread of the nodes and the load have cores of their own; else each child must be free to move.
+/// Whether to pin threads. It pays only if every node thread and the load generator get their own core.
 fn pins(threads: usize) -> bool {
     threads < quorate_runtime::io::affinity::cores().len()
 }
 
-/// What a node that is told these settings, `KEY=VALUE`, has for one. None where it refuses to start.
+/// Returns the effective value of `key` for a node with these `KEY=VALUE` settings. Returns `None` if the
+/// settings are invalid.
 fn setting(set: &[String], key: &str) -> Option<String> {
     let mut layers = Layers::default();
     for (key, value) in set.iter().filter_map(|setting| setting.split_once('=')) {
@@ -271,7 +273,7 @@ fn cores(set: &[String]) -> usize {
     cores.map_or(1, |cores| cores.count())
 }
 
-/// How many members collect their votes at the primary, where nodes have these settings.
+/// Returns the group size from which votes are collected at the primary, under these settings.
 pub(super) fn collect_from(set: &[String]) -> usize {
     setting(set, "group.collect_from").and_then(|from| from.parse().ok()).unwrap_or(usize::MAX)
 }
@@ -312,7 +314,8 @@ fn add_groups(config: &Path, options: &ClusterOptions, topology: Topology) -> Re
         .map_err(|source| LoadError::file(config, "write it", source))
 }
 
-/// A range of ports of which those of so many nodes are free now. Somebody may take one meanwhile; the node then says so.
+/// Finds a base port whose range for this many nodes is free now. If another process takes a port meanwhile,
+/// the node reports it.
 fn free_ports(nodes: usize) -> Result<u16, LoadError> {
     let mut random = Prng::from_seed(u64::from(std::process::id()) ^ clock::monotonic().0);
     for _ in 0..PORT_TRIES {
@@ -384,7 +387,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_nodes_are_told_last_counts_and_else_the_default() {
+    fn the_last_setting_wins_and_otherwise_the_default() {
         let set = |settings: &[&str]| settings.iter().map(|setting| setting.to_string()).collect::<Vec<_>>();
         let explicit = set(&["placement.cores=2", "group.collect_from=4", "placement.cores=4"]);
         assert_eq!((cores(&explicit), collect_from(&explicit)), (4, 4));

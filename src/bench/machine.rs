@@ -1,4 +1,5 @@
-//! Facts about the machine that a figure means nothing without: kernel, cores, memory, file system, and how far the cores are apart.
+//! Describes the machine behind a measurement: kernel, cores, memory, file system, and the latency between
+//! cores.
 
 use quorate_core::base::Arrange;
 use quorate_runtime::io::{affinity, clock};
@@ -6,12 +7,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 pub use quorate_runtime::io::host::{Filesystem, Host};
 
-/// Round trips of a measurement, and measurements.
+/// The round trips per measurement, and the number of measurements.
 const ROUNDS: u64 = 2_000;
 const MEASUREMENTS: usize = 15;
 
-/// Nanoseconds that a cache line takes from one core to another and back: the median of a few measurements between two pinned
-/// threads. Hosts move virtual cores about, and this figure moves all others. `None` with a single core.
+/// Returns the nanoseconds that a cache line takes from one core to another and back, as the median of a few
+/// measurements between two pinned threads. Hypervisors move virtual cores around, and this latency affects
+/// all other figures. Returns `None` with a single core.
 pub fn core_round_trip_ns() -> Option<f64> {
     let cores = affinity::cores();
     let (&first, &last) = (cores.first()?, cores.last()?);
@@ -38,7 +40,7 @@ pub fn core_round_trip_ns() -> Option<f64> {
     Some(figures[figures.len() / 2].round())
 }
 
-/// A cache line, and the next, which processors fetch along.
+/// Fills a cache line and the adjacent one, which processors prefetch with it.
 #[repr(align(128))]
 struct Line(AtomicU64);
 
@@ -63,7 +65,7 @@ fn wait(line: &AtomicU64, round: u64) {
     let mut spins = 0u32;
     while line.load(Ordering::Acquire) != round {
         spins += 1;
-        // Somebody else has the other core: let it finish rather than spin its time away.
+        // Another thread has the other core. Yield so that it can finish.
         if spins.is_multiple_of(1 << 14) {
             std::thread::yield_now();
         }

@@ -1,4 +1,4 @@
-//! Asking a node one thing, in the way of any Redis client: who leads.
+//! Simple blocking RESP requests to a node, such as `INFO` to find the leader.
 
 use crate::connection::{auth_command, command};
 use quorate_resp::read::{self, Kind};
@@ -8,7 +8,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-/// A node that takes longer is not the one to ask.
+/// A node that takes longer to answer is skipped.
 const TIMEOUT: Duration = Duration::from_millis(500);
 const REPLY_MAX: usize = 16 << 20;
 
@@ -105,7 +105,8 @@ impl Session {
     }
 }
 
-/// Which of the endpoints leads: the first whose `INFO` says `role:master`, and the last answer if none does.
+/// Returns the index of the first endpoint whose `INFO` has `role:master`. If there is none, the error holds
+/// the last answer.
 pub fn leader(endpoints: &[String], password: Option<&str>) -> Result<usize, String> {
     let mut last = String::from("no endpoints");
     for (index, endpoint) in endpoints.iter().enumerate() {

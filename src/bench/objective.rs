@@ -69,7 +69,7 @@ impl Objective {
     }
 }
 
-/// Says so if more than a thousandth of the commands failed, or none succeeded.
+/// Returns a message if more than a thousandth of the commands failed, or none succeeded.
 pub(super) fn too_many_failures(report: &Report, succeeded: u64) -> Option<String> {
     let failed = (report.errors + report.indeterminate) as f64;
     let all = failed + succeeded as f64;

@@ -211,7 +211,7 @@ fn percentiles(report: &Report, recorder: &Recorder) -> String {
         ("c", "bare machine", &report.limit_curve[..]),
     ];
     let micros = curves.iter().flat_map(|(.., points)| points.iter().map(|(_, nanos)| *nanos as f64 / 1e3));
-    // As many nines as there are commands to tell them apart.
+    // Show only as many nines as the number of commands can resolve.
     let nines = (recorder.total().len().max(10) as f64).log10().floor();
     let mut chart = Chart::new(Axis::nines(nines), Axis::latencies(micros), "percentile");
     for (class, name, points) in curves.into_iter().filter(|(.., points)| !points.is_empty()) {
@@ -386,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn the_page_needs_nothing_from_elsewhere() {
+    fn the_page_is_self_contained() {
         let page = made(&sample(), 1000);
         for outside in ["src=", "href=", "url(", "@import", "<script", "<pre"] {
             assert!(!page.contains(outside), "{outside}");
@@ -397,12 +397,12 @@ mod tests {
     }
 
     #[test]
-    fn a_page_of_nothing_is_drawn_too() {
+    fn an_empty_report_is_rendered() {
         assert_eq!(made(&Report::default(), 0).matches("<svg").count(), 3);
     }
 
     #[test]
-    fn faults_stages_and_the_bare_machine_are_drawn() {
+    fn faults_stages_and_the_baseline_are_drawn() {
         let (kind, recovery_ms) = ("kill".into(), Some(230.0));
         let fault = FaultReport { kind, node: Some(2), at_ms: 500.0, recovery_ms, ..Default::default() };
         let stage = StageReport {

@@ -1,4 +1,4 @@
-//! What load is to be made: an open or a closed loop, how many connections, which commands.
+//! Describes a load: open or closed loop, connections and commands.
 
 use std::time::Duration;
 
@@ -23,28 +23,29 @@ pub(super) enum Preload {
     Never,
 }
 
-/// The load. What is not said here is measured elsewhere.
+/// The parameters of a load.
 #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Plan {
     /// Connections, spread over the endpoints in turn.
     pub connections: usize,
     /// Commands that a connection sends before it waits for replies.
     pub in_flight: usize,
-    /// Bytes of a value.
+    /// The size of a value in bytes.
     pub value_bytes: usize,
     /// Number of different keys.
     pub keys: u64,
-    /// What a key begins with; the rest is its number.
+    /// The prefix of every key. The rest is the key's number.
     pub key_prefix: String,
     /// The distribution from which keys are drawn.
     pub distribution: Distribution,
-    /// `GET`s in a hundred commands; the rest are `SET`s.
+    /// The percentage of `GET`s. The other commands are `SET`s.
     pub read_percent: u8,
-    /// Open loop: commands a second, each with a time at which it is due; latency counts from then. `None`: closed loop.
+    /// Commands per second in an open loop, where latency counts from each command's due time. `None` means a
+    /// closed loop.
     pub rate: Option<u64>,
-    /// Open loop: so many commands that fall due one after another go to one connection, then as many to the next.
+    /// In an open loop, the number of consecutive commands that go to one connection.
     pub pipeline: usize,
-    /// Load that is not measured.
+    /// The duration of the unmeasured load at the start.
     pub warm_up: Duration,
     /// The duration of the measured load.
     pub duration: Duration,
@@ -52,19 +53,20 @@ pub(crate) struct Plan {
     pub seed: u64,
     /// Sent in an `AUTH` first.
     pub password: Option<String>,
-    /// The servers are etcd's, and every command a `Put`.
+    /// Whether the servers are etcd, in which case every command is a `Put`.
     pub etcd: bool,
 }
 
-/// What a plan may say at most; more is a mistake, or would measure the generator.
+/// The maximum number of connections. Values beyond these limits are mistakes, or would measure the
+/// generator.
 pub const CONNECTIONS_MAX: usize = 65_536;
-/// Commands in flight of a connection.
+/// The maximum number of commands in flight per connection.
 pub const IN_FLIGHT_MAX: usize = 65_536;
-/// Bytes of a value.
+/// The maximum size of a value in bytes.
 pub const VALUE_BYTES_MAX: usize = 64 << 20;
 
 impl Plan {
-    /// Says what is wrong with it.
+    /// Checks that all values are within their limits.
     pub fn check(&self) -> Result<(), String> {
         let limits = [
             ("connections", self.connections as u64, 1, CONNECTIONS_MAX as u64),
@@ -84,7 +86,7 @@ impl Plan {
         Ok(())
     }
 
-    /// One word a dimension, for reports.
+    /// Returns a short description of the workload, for reports.
     pub fn workload(&self) -> String {
         let mix = match self.read_percent {
             0 => "write".to_string(),

@@ -1,4 +1,4 @@
-//! After a load every key that it touched is read once more: a write that was acknowledged and lost shows here at the latest.
+//! Reads every used key once more after a load, which exposes acknowledged writes that were lost.
 
 use super::connection::{RELAXED_ORDER, auth_command};
 use super::error::LoadError;
@@ -18,13 +18,13 @@ use std::time::Duration;
 const PIPELINE: (usize, usize) = (256, 4096);
 /// Between those two, a pipeline reads about this many bytes.
 const PIPELINE_BYTES: usize = 1 << 20;
-/// A pipeline's errors are asked again for so long: a leader may still be missing.
+/// How long failed reads are retried, because there may still be no leader.
 const WITHIN: Duration = Duration::from_secs(30);
-/// Between two tries.
+/// The delay between retries.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Reads `keys` through each of the endpoints in turn, passing over those that nobody serves, and tells the witness. Keys whose read
-/// gets no answer in time are an error: nothing would be known of them.
+/// Reads `keys` through the endpoints in turn, skipping those that are down, and reports to the history
+/// recorder. Fails if a key cannot be read in time, because its state would be unknown.
 pub(super) fn read_back(
     setup: Setup<'_>,
     plan: &Plan,
@@ -36,7 +36,7 @@ pub(super) fn read_back(
         workload: Workload::over_groups(plan, 0, setup.infixes),
         relaxed_order: setup.relaxed_order || 1 < setup.infixes.len(),
         timeout: setup.timeout,
-        // A client of its own: none of the load's connections.
+        // Use a client id that none of the load's connections has.
         recording: Recording::new(history, plan.connections + 1),
         client: plan.connections,
     };
@@ -70,7 +70,7 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// Reads these keys; those that were refused.
+    /// Reads these keys, and returns those whose read failed.
     fn read(&mut self, endpoint: &str, login: Option<Vec<u8>>, keys: &[u64]) -> std::io::Result<Vec<u64>> {
         let mut stream = node_info::connect_with(endpoint, self.timeout)?;
         let mut out = BytesMut::new();

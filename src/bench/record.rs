@@ -1,4 +1,4 @@
-//! What a load has seen: latencies as HDR histograms, in all and by interval, and a timeline.
+//! Records the latencies of a load as HDR histograms, in total and by interval, and a timeline.
 
 use crate::workload::mix::Kind;
 use hdrhistogram::Histogram;
@@ -10,13 +10,13 @@ use std::time::{Duration, SystemTime};
 
 /// Latencies are nanoseconds, to three digits. A stall can last as long as the longest run, which is a day.
 const NANOS_MAX: u64 = 100_000_000_000_000;
-/// A point of the timeline.
+/// The resolution of the timeline.
 pub const TICK: Duration = Duration::from_millis(100);
-/// Ticks of an interval of the log.
+/// The number of ticks in one interval of the histogram log.
 pub(super) const TICKS_AN_INTERVAL: usize = 10;
 /// A shorter time without a successful command is not kept as a pause, so there are at most 100 a second.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
-/// Percentile lines of the text form between one and the next halving of the rest.
+/// The number of lines in the percentile table for each halving of the remaining tail.
 const TICKS_PER_HALF: u32 = 5;
 
 /// A point of the timeline.
@@ -26,9 +26,9 @@ pub(crate) struct Tick {
     pub at: Duration,
     /// Commands that were answered without an error.
     pub ok: u64,
-    /// Commands that were answered with an error, or not.
+    /// Commands that got an error or no reply.
     pub bad: u64,
-    /// Latencies of commands that were answered in it, in nanoseconds; zero when there were none.
+    /// The median latency of the commands answered in this tick, in nanoseconds. Zero if there were none.
     pub p50: u64,
     /// The 99th percentile of those latencies, in nanoseconds.
     pub p99: u64,
@@ -48,7 +48,7 @@ pub struct Recorder {
     bad: u64,
     /// The latencies of each kind of operation that has occurred, by `Kind`.
     kinds: Vec<(String, Option<Histogram<u64>>)>,
-    /// What was seen beside the latencies.
+    /// Measurements other than the latencies.
     pub(super) details: crate::nodes::Details,
     /// When a command last succeeded; `None` unless pauses are recorded.
     last_success: Option<Duration>,
@@ -78,12 +78,12 @@ impl Default for Recorder {
 }
 
 impl Recorder {
-    /// `count` commands took `nanos` each.
+    /// Records `count` commands that took `nanos` each.
     pub(crate) fn latency(&mut self, nanos: u64, count: u64) {
         self.tick.saturating_record_n(nanos.max(1), count);
     }
 
-    /// The same for operations of a known kind.
+    /// Like `latency`, for operations of a known kind.
     pub(super) fn latency_of(&mut self, kind: Kind, nanos: u64, count: u64) {
         self.latency(nanos, count);
         self.kinds[kind.index()].1.get_or_insert_with(histogram).saturating_record_n(nanos.max(1), count);
@@ -163,7 +163,8 @@ impl Recorder {
             .intervals
             .last()
             .map_or(Duration::ZERO, |(start, _)| *start + TICK * TICKS_AN_INTERVAL as u32);
-        // A copy of its own size: most intervals need a fraction of the full range.
+        // Copy it into a right-sized histogram, because most intervals need only a fraction of the full
+        // range.
         let mut kept = Histogram::<u64>::new(3).expect("three digits are accepted");
         kept.add(&self.interval).expect("it resizes itself");
         self.intervals.push((start, kept));
@@ -220,7 +221,8 @@ impl Recorder {
         writeln!(to, "#[Buckets = {buckets:>12}, SubBuckets     = {sub_buckets:>12}]")
     }
 
-    /// Points of the percentile curve: the share of commands that took longer, and how long, in nanoseconds.
+    /// Returns the points of the percentile curve: the share of commands that took longer, and the latency in
+    /// nanoseconds.
     pub(crate) fn curve(&self) -> Vec<(f64, u64)> {
         let points = self.total.iter_quantiles(TICKS_PER_HALF);
         points.map(|step| (1.0 - step.quantile_iterated_to(), step.value_iterated_to())).collect()

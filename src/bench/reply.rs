@@ -1,22 +1,22 @@
-//! Reading replies: only where each ends and whether it is an error. Bytes come in any pieces; bulk data is skipped, unless somebody
-//! holds answers against what was asked.
+//! A minimal RESP reply parser that finds where each reply ends and whether it is an error. Input may be
+//! split anywhere. Bulk data is skipped unless a history is recorded.
 
 use quorate_resp::read::{Item, Kind, split_line};
 use std::collections::BTreeMap;
 
-/// A line longer than this is no reply of a server that we measure.
+/// The maximum line length. No measured server sends a longer one.
 const LINE_MAX: usize = 64 * 1024;
-/// Different error texts that are remembered.
+/// The maximum number of distinct error texts that are kept.
 const TEXTS_MAX: usize = 8;
 
-/// What a run of bytes held.
+/// The counts of the replies that some input completed.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Replies {
-    /// Replies that are no errors.
+    /// Successful replies.
     pub ok: usize,
-    /// Errors that say that nothing happened.
+    /// Errors that mean that the command had no effect.
     pub errors: usize,
-    /// Errors that say that it is unknown what happened.
+    /// Errors that mean that the outcome is unknown.
     pub indeterminate: usize,
 }
 
@@ -27,19 +27,19 @@ impl Replies {
     }
 }
 
-/// One reply, where answers are kept.
+/// One reply, as kept for a history.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum Answer {
-    /// Done, or an answer of many parts, which nobody holds against anything.
+    /// A success without a value, or an aggregate reply, whose contents are not checked.
     #[default]
     Done,
     /// A null reply: the key has no value.
     Nil,
     /// The value that was read.
     Value(Vec<u8>),
-    /// An error that says that nothing happened.
+    /// An error that means that the command had no effect.
     Refused,
-    /// An error that says that it is unknown what happened.
+    /// An error that means that the outcome is unknown.
     Unknown,
 }
 
@@ -54,15 +54,15 @@ pub struct NotResp {
 /// Counts the replies of one connection.
 #[derive(Default)]
 pub struct ReplyReader {
-    /// Bytes of a bulk (and its line end) still to come.
+    /// The remaining bytes of a bulk string, including its line ending.
     skip: usize,
-    /// Elements still to come of the reply that has begun; zero between replies.
+    /// The remaining elements of the current reply. Zero between replies.
     elements: usize,
-    /// The beginning of a line.
+    /// An incomplete line.
     partial: Vec<u8>,
-    /// Whole replies in their order, where they are kept.
+    /// The complete replies in order, if replies are kept.
     kept: Option<Vec<Answer>>,
-    /// The reply that has begun, where they are kept.
+    /// The current reply, if replies are kept.
     begun: Answer,
     /// Bulk and nil replies since [`ReplyReader::take_hits_and_misses`]. In a load, only `GET` has them.
     hits: u64,
@@ -78,7 +78,7 @@ impl ReplyReader {
         ReplyReader { kept: Some(Vec::new()), ..ReplyReader::default() }
     }
 
-    /// The answers that ended since it was asked last.
+    /// Takes the replies completed since the last call.
     pub fn answers(&mut self) -> Vec<Answer> {
         self.kept.as_mut().map(std::mem::take).unwrap_or_default()
     }
@@ -88,8 +88,8 @@ impl ReplyReader {
         (std::mem::take(&mut self.hits), std::mem::take(&mut self.misses))
     }
 
-    /// Takes bytes in. The counts are of replies that ended in them, in order; runs are enough, since an error among a thousand replies
-    /// need not be matched to its command.
+    /// Parses received bytes, and counts the replies that they complete. Counts are enough, because a rare
+    /// error need not be matched to its command.
     pub fn take(&mut self, mut bytes: &[u8], errors: &mut Errors) -> Result<Replies, NotResp> {
         let mut replies = Replies::default();
         while !bytes.is_empty() {
@@ -97,7 +97,7 @@ impl ReplyReader {
                 let step = self.skip.min(bytes.len());
                 self.skip -= step;
                 if let Answer::Value(value) = &mut self.begun {
-                    // Without the line's end.
+                    // Leave out the line ending.
                     let last = step.saturating_sub(2usize.saturating_sub(self.skip));
                     value.extend_from_slice(&bytes[..last]);
                 }
@@ -107,7 +107,7 @@ impl ReplyReader {
                 }
                 continue;
             }
-            // The commonest reply, whole and alone.
+            // Fast path for the most common reply.
             if self.partial.is_empty() && self.elements == 0 && bytes.starts_with(b"+OK\r\n") {
                 replies.ok += 1;
                 if let Some(kept) = &mut self.kept {
@@ -135,7 +135,7 @@ impl ReplyReader {
         Ok(replies)
     }
 
-    /// Takes in a line with its end.
+    /// Parses one line, including its ending.
     fn line(&mut self, line: &[u8], replies: &mut Replies, errors: &mut Errors) -> Result<(), NotResp> {
         let bad = NotResp { first: line[0] };
         let (item, length) = Item::header(line).ok_or(bad)?;

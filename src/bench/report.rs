@@ -1,4 +1,4 @@
-//! What a bench says in the end: one value, printed as a table for people and as JSON for programs. The names in it are stable.
+//! The result of a bench, printed as a table or as JSON. The JSON field names are stable.
 
 use super::machine::Host;
 use super::record::{Recorder, Tick};
@@ -16,18 +16,18 @@ pub use super::schedule::FaultReport;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {
-    /// What the nodes run; `resp` for servers that are not ours.
+    /// The nodes' protocol, or `resp` for servers other than Quorate.
     pub protocol: String,
     /// The number of nodes.
     pub nodes: usize,
     /// The groups and shards of the local cluster; none for other servers.
     #[serde(flatten)]
     pub topology: Option<TopologyReport>,
-    /// What an acknowledgement means: `quorum-sync`, `none`, or `unknown` for servers that are not ours.
+    /// What an acknowledgement means: `quorum-sync`, `none`, or `unknown` for servers other than Quorate.
     pub durability: String,
-    /// Mix, keys and pace in a few words.
+    /// A short description of the mix, the keys and the pace.
     pub workload: String,
-    /// How every link between nodes behaves, where a proxy stands between them.
+    /// The shape of every link between nodes, if they go through a proxy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub links: Option<String>,
     /// The fault that lasted for the whole run, if there was one.
@@ -37,11 +37,11 @@ pub struct Report {
     pub value_bytes: usize,
     /// The number of client connections.
     pub connections: usize,
-    /// Commands in flight of each.
+    /// The commands in flight per connection.
     pub in_flight: usize,
-    /// Commands a second that were offered; none in a closed loop.
+    /// The offered commands per second; none in a closed loop.
     pub offered_per_s: Option<u64>,
-    /// Commands a second that were answered without an error.
+    /// The successful commands per second.
     pub achieved_per_s: f64,
     /// Commands that were answered with an error.
     pub errors: u64,
@@ -75,38 +75,39 @@ pub struct Report {
     /// What `bench merge` made this report from.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub merged: Option<Merged>,
-    /// The bare machine's latencies under the same load, as `Recorder::curve` returns them.
+    /// The hardware baseline's latencies under the same load, as `Recorder::curve` returns them.
     #[serde(skip)]
     pub limit_curve: Vec<(f64, u64)>,
-    /// What the bare machine reaches with the same load; none if it was not measured.
+    /// The hardware baseline's throughput under the same load; none if it was not measured.
     pub limit_per_s: Option<f64>,
-    /// `achieved_per_s` as a part of it.
+    /// `achieved_per_s` as a fraction of `limit_per_s`.
     pub share_of_limit: Option<f64>,
-    /// The bare machine's latencies.
+    /// The hardware baseline's latencies.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit_latency_us: Option<Latency>,
-    /// The bare machine's CPU time.
+    /// The hardware baseline's CPU time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit_cpu_us_per_op: Option<CpuPerOperation>,
-    /// The bare machine's latencies at the rate of an open loop: nothing that writes on this host can do better.
+    /// The hardware baseline's latencies at the rate of an open loop. They are a lower bound for any store on
+    /// this host.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit_latency_at_rate_us: Option<Latency>,
     /// CPU time per command, in microseconds.
     pub cpu_us_per_op: CpuPerOperation,
-    /// Resident memory at the end of the load, the mean of the nodes; none for nodes of elsewhere.
+    /// The nodes' mean resident memory at the end of the load; none if it could not be measured.
     pub memory_bytes_per_node: Option<u64>,
-    /// The same of the node that has most.
+    /// The resident memory of the largest node.
     pub memory_bytes_of_largest: Option<u64>,
-    /// How far the cores are apart.
+    /// The round-trip time between two cores.
     pub core_round_trip_ns: RoundTrip,
-    /// Of the nodes' disk during the load, its warm-up included; none where that cannot be seen.
+    /// The stalls of the nodes' disk during the load, including the warm-up; none if they cannot be observed.
     pub disk_standstills: Option<HostStalls>,
-    /// The same of the cores, which the host of a virtual machine may take away.
+    /// The same for the cores, which a hypervisor may take away.
     pub core_standstills: Option<HostStalls>,
-    /// Whether what clients saw is linearizable; none if it was not asked.
+    /// The result of the linearizability check; none if it was not requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verified: Option<Verified>,
-    /// What was still done while nodes lied; none if none was told to.
+    /// The performance under a Byzantine attack; none without `--attack`.
     #[serde(skip_serializing_if = "Option::is_none", skip_deserializing)]
     pub endured: Option<AttackReport>,
     /// From the kill of the leader to the first answer to a command sent after it. With several busy groups, until all of them serve.
@@ -115,7 +116,7 @@ pub struct Report {
     /// The texts of errors, and how often each came.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub error_texts: Vec<(String, u64)>,
-    /// How it went, in tenths of a second.
+    /// The timeline, in tenths of a second.
     pub timeline: Vec<Moment>,
     /// The machine that ran the benchmark.
     pub host: Host,
@@ -135,7 +136,7 @@ pub struct OperationReport {
 /// The run of a uniform twin.
 #[derive(Clone, Debug, Serialize, Deserialize, PartialEq)]
 pub struct Twin {
-    /// Commands a second that were answered without an error.
+    /// The successful commands per second.
     pub achieved_per_s: f64,
     /// Commands that failed or have an unknown outcome.
     pub failed: u64,
@@ -153,7 +154,7 @@ pub struct Twin {
 /// The difference between two runs, in percent.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, PartialEq)]
 pub struct Difference {
-    /// In commands a second.
+    /// In commands per second.
     pub throughput: f64,
     /// In the median latency.
     pub p50: f64,
@@ -243,11 +244,11 @@ pub struct AtRest {
     pub seconds: f64,
     /// CPU time per second, the mean of the nodes: 0.02 is 2 % of a core.
     pub cores_per_node: f64,
-    /// The same of the node that used most.
+    /// The same for the busiest node.
     pub cores_of_busiest: f64,
     /// Resident memory, the mean of the nodes.
     pub memory_bytes_per_node: u64,
-    /// The same of the node that has most.
+    /// The same for the largest node.
     pub memory_bytes_of_largest: u64,
 }
 
@@ -293,16 +294,16 @@ impl Preloaded {
     }
 }
 
-/// What the check of the recorded history said.
+/// The result of checking the recorded history.
 #[derive(Clone, Debug, Serialize, Deserialize, PartialEq)]
 pub struct Verified {
     /// The verdict, as text.
     pub verdict: String,
     /// None while undecided.
     pub linearizable: Option<bool>,
-    /// Operations of the load, before, in and after the measured time, and one read a key at the end.
+    /// The operations before, during and after the measured time, plus one final read per key.
     pub operations: u64,
-    /// Of them, those whose outcome nobody knows.
+    /// The number of those with an unknown outcome.
     pub unknown: u64,
     /// Keys that were used.
     pub keys: u64,
@@ -329,9 +330,9 @@ pub struct Moment {
     pub at_ms: u64,
     /// Commands that were answered without an error.
     pub ok: u64,
-    /// Commands that were answered with an error, or not.
+    /// Commands that got an error or no reply.
     pub bad: u64,
-    /// Half of those that were answered took at most this, in microseconds.
+    /// The median latency, in microseconds.
     pub p50_us: f64,
     /// The 99th percentile, in microseconds.
     pub p99_us: f64,
@@ -340,7 +341,7 @@ pub struct Moment {
 }
 
 impl Moment {
-    /// Of a point of the recorder's timeline.
+    /// Converts a point of the recorder's timeline.
     pub(crate) fn of(tick: &Tick) -> Moment {
         let us = |nanos: u64| nanos as f64 / 1e3;
         let (p50_us, p99_us, max_us) = (us(tick.p50), us(tick.p99), us(tick.max));
@@ -351,7 +352,7 @@ impl Moment {
 /// Quantiles in microseconds.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, PartialEq)]
 pub struct Latency {
-    /// Half of the commands took at most this.
+    /// The median.
     pub p50: f64,
     /// The 90th percentile.
     pub p90: f64,
@@ -363,16 +364,16 @@ pub struct Latency {
     pub max: f64,
 }
 
-/// CPU microseconds a command.
+/// CPU time per command, in microseconds.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, PartialEq)]
 pub struct CpuPerOperation {
-    /// All nodes together; none for nodes of elsewhere.
+    /// The sum over all nodes; none if it could not be measured.
     pub nodes: Option<f64>,
     /// The load generator.
     pub load: f64,
 }
 
-/// Before and after the load; none with a single core.
+/// The round-trip time between two cores before and after the load; none with a single core.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, PartialEq)]
 pub struct RoundTrip {
     /// The round trip before the load, in nanoseconds.
@@ -382,7 +383,7 @@ pub struct RoundTrip {
 }
 
 impl Latency {
-    /// Of a histogram of nanoseconds.
+    /// Computes the quantiles of a histogram of nanoseconds.
     pub(crate) fn of(nanos: &Histogram<u64>) -> Latency {
         if nanos.is_empty() {
             return Latency::default();
@@ -399,12 +400,12 @@ impl Latency {
 }
 
 impl Report {
-    /// As `report.json` and `-o json`.
+    /// Returns the form used for `report.json` and `-o json`.
     pub(crate) fn to_json(&self) -> serde_json::Value {
         serde_json::to_value(self).expect("names are strings and numbers are finite")
     }
 
-    /// The table for people.
+    /// Returns the report as a text table.
     pub(crate) fn to_text(&self) -> String {
         table(&self.rows(true))
     }
@@ -613,7 +614,7 @@ impl Latency {
     }
 }
 
-/// The mean of the timeline's rates, leaving out ticks in which nothing could be answered; for tests and pages.
+/// Returns a tick's successful commands per second.
 pub(crate) fn per_second(tick: &Tick) -> f64 {
     tick.ok as f64 / super::record::TICK.as_secs_f64()
 }
@@ -670,28 +671,30 @@ pub(super) fn sample() -> Report {
     }
 }
 
-/// What a group still did.
+/// The performance of a group under attack.
 #[derive(Clone, Debug, Serialize, PartialEq)]
 pub struct AttackReport {
     /// The attack's name.
     pub attack: String,
     /// The number of Byzantine nodes that ran it.
     pub liars: usize,
-    /// How often: 0 where nothing happened about which to lie so.
+    /// The number of faulty actions. It is 0 if the attack found no opportunity.
     pub lies: u64,
-    /// Writes a second while all were honest.
+    /// The writes per second before the attack.
     pub calm_per_s: f64,
-    /// Writes a second in the second half of the attack.
+    /// The writes per second in the second half of the attack.
     pub attacked_per_s: f64,
-    /// That as a part of the calm figure.
+    /// `attacked_per_s` as a fraction of `calm_per_s`.
     pub share: f64,
-    /// The longest time without an answer, from the beginning of the attack on, in tenths of a second.
+    /// The longest time without a successful command after the attack began, with a resolution of 100 ms.
     pub pause_ms: f64,
-    /// From the beginning of the attack until a second brought nine tenths of the calm figure, while it went on; none if none did.
+    /// The time from the start of the attack until a second during it reached 90 % of the normal rate; none
+    /// if none did.
     pub back_amid_ms: Option<f64>,
-    /// The same, from the end of the attack; none if no second of the rest did.
+    /// The same from the end of the attack; none if no later second did.
     pub back_ms: Option<f64>,
-    /// One of several attacks: whether what clients saw is linearizable; none if it was not asked. (A report of one says it itself.)
+    /// The result of the linearizability check, if it was requested and this is one of several attacks. The
+    /// report of a single attack has its own field.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verified: Option<Verified>,
 }

@@ -1,4 +1,5 @@
-//! The generator against a responder of a few lines, and the bare machine as threads.
+//! Tests the generator against a minimal server, and the hardware baseline with threads in place of
+//! processes.
 
 use super::generator::{Measured, Observer, Phase, Setup, generate, generate_with};
 use super::limit::node::{self, NodeOptions, Stop};
@@ -38,10 +39,11 @@ pub(super) fn plan() -> Plan {
     }
 }
 
-/// What a responder says to a command's name and its number on its connection; `None` closes the connection.
+/// Returns the reply to a command, given its name and its number on the connection. `None` closes the
+/// connection.
 pub(super) type Answer = Box<dyn Fn(&str, u64) -> Option<Vec<u8>> + Send + Sync>;
 
-/// Serves every connection on a thread of its own, until nobody connects any more. Returns its address.
+/// Starts a server with one thread per connection, and returns its address.
 pub(super) fn responder(answer: Answer) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -66,7 +68,7 @@ fn serve(mut stream: TcpStream, answer: &Answer) {
     }
 }
 
-/// Reads a command; its name.
+/// Reads a command and returns its name.
 pub(super) fn read_command(reader: &mut impl BufRead) -> Option<String> {
     let mut line = String::new();
     reader.read_line(&mut line).ok().filter(|count| 0 < *count)?;
@@ -84,7 +86,7 @@ pub(super) fn read_command(reader: &mut impl BufRead) -> Option<String> {
     name
 }
 
-fn obey(name: &str) -> Vec<u8> {
+fn normal_reply(name: &str) -> Vec<u8> {
     if name == "GET" { b"$5\r\nvalue\r\n".to_vec() } else { b"+OK\r\n".to_vec() }
 }
 
@@ -111,11 +113,12 @@ fn run(plan: &Plan, endpoints: &[String], killed_at: u64) -> Measured {
 
 #[test]
 fn a_closed_loop_keeps_its_window_and_counts_every_answer() {
-    let measured = run(&plan(), &[responder(Box::new(|name, _| Some(obey(name))))], 0);
+    let measured = run(&plan(), &[responder(Box::new(|name, _| Some(normal_reply(name))))], 0);
     assert!(0 < measured.ok);
     assert_eq!((measured.errors, measured.indeterminate, measured.lost), (0, 0, 0));
     let recorded = measured.recorder.total().len();
-    // What was sent in the measured time and what was answered in it differ by what is in flight at its two ends.
+    // The commands sent and those answered in the measured time differ by the ones in flight at its start and
+    // end.
     assert!(recorded.abs_diff(measured.ok) <= 2 * 4 * 3, "{recorded} {}", measured.ok);
     assert_eq!(measured.recorder.ticks().len(), 3);
     assert!(measured.recovery.is_none());
@@ -128,7 +131,7 @@ fn a_read_modify_write_is_one_operation_and_writes_only_after_its_read_has_succe
         let seen = writes.clone();
         let endpoint = responder(Box::new(move |name, _| {
             seen.fetch_add(u64::from(name == "SET"), Ordering::Relaxed);
-            Some(if reads_fail { b"-ERR no\r\n".to_vec() } else { obey(name) })
+            Some(if reads_fail { b"-ERR no\r\n".to_vec() } else { normal_reply(name) })
         }));
         let setup = Setup { mix: Some(Mix::YcsbF), ..Setup::PLAIN };
         let plan = Plan { rate: Some(1000), warm_up: Duration::ZERO, ..plan() };
@@ -163,7 +166,7 @@ fn an_open_loop_charges_a_stalled_server_for_all_that_fell_due() {
         if number == 150 && stalled.fetch_add(1, Ordering::Relaxed) == 0 {
             std::thread::sleep(stall);
         }
-        Some(obey(name))
+        Some(normal_reply(name))
     });
     let rate = 1000;
     let plan = Plan {
@@ -179,13 +182,14 @@ fn an_open_loop_charges_a_stalled_server_for_all_that_fell_due() {
     let measured = run(&plan, &[responder(answer)], 0);
     let total = measured.recorder.total();
     assert_eq!(total.len(), 800, "every command of the schedule is sent and counted");
-    // A closed loop would have seen one slow command; the schedule says that about half of the stalled ones waited half of it.
+    // A closed loop would have seen one slow command. In an open loop, about half of the stalled commands
+    // waited at least half of the stall.
     let slow = total.count_between(stall.as_nanos() as u64 / 2, u64::MAX);
     assert!(90 <= slow, "{slow} of {} waited", total.len());
 }
 
 #[test]
-fn errors_are_told_apart_and_are_no_latencies() {
+fn errors_are_classified_and_not_counted_as_latencies() {
     let answer: Answer = Box::new(|_, number| {
         Some(match number % 4 {
             0 => b"-ERR no\r\n".to_vec(),
@@ -206,11 +210,12 @@ fn errors_are_told_apart_and_are_no_latencies() {
 fn a_lost_connection_goes_to_the_next_endpoint_and_recovery_is_timed() {
     let seen = Arc::new(Mutex::new(0u64));
     let count = seen.clone();
-    // The first breaks off; the second stays. Commands that were cut off may or may not have happened.
-    let breaks = responder(Box::new(|name, number| (number < 20).then(|| obey(name))));
+    // The first server closes its connections and the second does not. Commands that were cut off have an
+    // unknown outcome.
+    let breaks = responder(Box::new(|name, number| (number < 20).then(|| normal_reply(name))));
     let stays = responder(Box::new(move |name, _| {
         *count.lock().unwrap() += 1;
-        Some(obey(name))
+        Some(normal_reply(name))
     }));
     let plan = Plan { connections: 1, warm_up: Duration::ZERO, read_percent: 0, ..plan() };
     let measured = run(&plan, &[breaks, stays], 1);
@@ -239,7 +244,7 @@ impl HistoryRecorder for Recorded {
 }
 
 #[test]
-fn a_witness_hears_of_every_command_however_it_ends() {
+fn the_history_has_every_command_whatever_its_outcome() {
     let asked = Arc::new(AtomicU64::new(0));
     let count = asked.clone();
     let answer: Answer = Box::new(move |name, number| {
@@ -248,7 +253,7 @@ fn a_witness_hears_of_every_command_however_it_ends() {
             7 => Some(b"-CLUSTERDOWN no leader\r\n".to_vec()),
             8 => Some(b"-INDETERMINATE who knows\r\n".to_vec()),
             9 if name == "GET" => Some(b"$-1\r\n".to_vec()),
-            _ => (number < 200).then(|| obey(name)),
+            _ => (number < 200).then(|| normal_reply(name)),
         }
     });
     let mut recorded = Recorded::default();
@@ -259,7 +264,7 @@ fn a_witness_hears_of_every_command_however_it_ends() {
         generate(&mut driver, &plan(), &endpoints, Arc::default(), &mut phases, Some(&mut recorded)).unwrap();
     let count = |ended| recorded.ended.get(&ended).copied().unwrap_or(0);
     assert!(0 < measured.lost && 0 < count(Ended::Refused) && measured.lost <= count(Ended::Unknown));
-    // Of what broke off with a connection the server has seen only the first command.
+    // Of the commands lost with a connection, the server has seen only the first.
     let most = asked.load(Ordering::Relaxed) + measured.lost * 2;
     let all = recorded.ended.values().sum::<u64>();
     assert!(asked.load(Ordering::Relaxed) <= all && all <= most, "{all} of at most {most}");
@@ -272,12 +277,12 @@ fn a_witness_hears_of_every_command_however_it_ends() {
 }
 
 #[test]
-fn after_a_load_every_key_is_read_back_through_whoever_answers() {
+fn every_key_is_read_back_through_any_live_endpoint() {
     let refused = Arc::new(AtomicU64::new(0));
     let answer: Answer = Box::new(move |name, _| {
         assert_eq!(name, "GET");
         let first = refused.fetch_add(1, Ordering::Relaxed) < 3;
-        Some(if first { b"-CLUSTERDOWN no leader\r\n".to_vec() } else { obey(name) })
+        Some(if first { b"-CLUSTERDOWN no leader\r\n".to_vec() } else { normal_reply(name) })
     });
     let mut recorded = Recorded::default();
     let endpoints = ["/nonexistent/socket".to_string(), responder(answer)];
@@ -297,7 +302,7 @@ fn a_password_goes_first_and_a_refused_one_ends_the_bench() {
     let answer = |right: bool| -> Answer {
         Box::new(move |name, number| {
             assert_eq!(name == "AUTH", number == 0);
-            Some(if name == "AUTH" && !right { b"-WRONGPASS no\r\n".to_vec() } else { obey(name) })
+            Some(if name == "AUTH" && !right { b"-WRONGPASS no\r\n".to_vec() } else { normal_reply(name) })
         })
     };
     let plan = Plan { password: Some("secret".into()), ..plan() };
@@ -315,7 +320,7 @@ fn a_password_goes_first_and_a_refused_one_ends_the_bench() {
 }
 
 #[test]
-fn nobody_there_is_an_error_with_an_exit_code() {
+fn an_unreachable_server_is_an_error_with_an_exit_code() {
     let mut driver = Uring::new(UringOptions::NODE).unwrap();
     let endpoints = ["/nonexistent/socket".to_string()];
     let error = generate(&mut driver, &plan(), &endpoints, Arc::default(), &mut Phases::default(), None)
@@ -324,14 +329,14 @@ fn nobody_there_is_an_error_with_an_exit_code() {
     assert_eq!(super::LoadError::from(error).exit_code(), 3);
 }
 
-/// A process of the bare machine as a thread.
+/// A baseline process, run as a thread.
 struct Thread {
     address: String,
     stop: Stop,
     thread: std::thread::JoinHandle<()>,
 }
 
-/// A bare machine; the process that leads is the last.
+/// Starts a hardware baseline. The leader is the last process.
 fn baseline(
     nodes: usize,
     pbft: Option<usize>,
@@ -347,7 +352,7 @@ fn baseline(
             nodes,
             peers: known.iter().map(|peer| peer.address.clone()).collect(),
             pbft,
-            // One without a disk is quicker than the others.
+            // A process without a disk is faster than the others.
             file: dir.filter(|_| index % 2 == 0).map(|dir| dir.join(format!("bare-{index}"))),
             command_bytes,
         };
@@ -362,7 +367,7 @@ fn baseline(
 }
 
 #[test]
-fn the_bare_machine_answers_every_command_once() {
+fn the_baseline_answers_every_command_once() {
     let place = crate::data_dir::Place::choose(None, true).unwrap();
     let plan = Plan { read_percent: 0, value_bytes: 3000, in_flight: 64, ..plan() };
     let command_bytes = Workload::new(&plan, 0).write_bytes();
@@ -381,7 +386,7 @@ fn the_bare_machine_answers_every_command_once() {
 }
 
 #[test]
-fn a_vote_of_the_bare_machine_is_as_long_as_a_real_one() {
+fn a_baseline_vote_is_as_long_as_a_real_one() {
     let message = Message::Pbft(pbft::Message::Prepare { view: View(0), votes: vec![pbft::Vote::default()] });
     let mut headers = HeaderBuffer::new();
     codec::encode(&mut headers, GROUP_ONE, &message);
@@ -389,7 +394,7 @@ fn a_vote_of_the_bare_machine_is_as_long_as_a_real_one() {
 }
 
 #[test]
-fn a_question_who_leads_goes_from_node_to_node() {
+fn the_leader_query_tries_each_node() {
     let says = |role: &'static str| {
         responder(Box::new(move |name, _| {
             assert_eq!(name, "INFO");

@@ -1,6 +1,6 @@
-//! Numbers as people read them.
+//! Formats numbers and durations for reports.
 
-/// Microseconds in the unit that fits.
+/// Formats microseconds in a suitable unit.
 pub(crate) fn duration(us: f64) -> String {
     match us {
         us if us < 1_000.0 => format!("{us:.0} us"),
@@ -9,7 +9,7 @@ pub(crate) fn duration(us: f64) -> String {
     }
 }
 
-/// A whole number with its thousands set apart.
+/// Formats a whole number with thousands separators.
 pub fn grouped(number: f64) -> String {
     let digits = format!("{number:.0}");
     let mut text = String::new();

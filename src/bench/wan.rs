@@ -1,6 +1,8 @@
-//! A cluster of this machine as if its nodes lay apart: each link of two nodes goes through a proxy of its own.
+//! Simulates a wide-area network for a local cluster, by routing each link between two nodes through its own
+//! proxy port.
 //!
-//! Of each pair the node with the higher id dials, so only its configuration names the proxy's port instead of the other's.
+//! In each pair the node with the higher id dials, so only its configuration is changed to name the proxy's
+//! port.
 
 use super::error::LoadError;
 use super::launch::Process;
@@ -11,10 +13,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-/// The default of `raft.election_min`: enough for all that is near.
+/// The default of `raft.election_min`, which is enough for nearby nodes.
 const ELECTION_MIN: Duration = Duration::from_millis(150);
 
-/// A node as the proxy must know it.
+/// The addresses and configuration of one node.
 pub struct Site {
     /// The node's id.
     pub id: u8,
@@ -24,13 +26,13 @@ pub struct Site {
     pub config: PathBuf,
 }
 
-/// A running proxy between all nodes of a cluster. It ends with its owner.
+/// A running proxy between all nodes of a cluster. It stops when this is dropped.
 pub struct Wan {
     _child: Process,
     control: String,
 }
 
-/// What the proxy says when it listens.
+/// The line that the proxy prints once it listens.
 #[derive(Deserialize)]
 struct Ready {
     control: String,
@@ -45,7 +47,7 @@ struct ReadyDetour {
 }
 
 impl Wan {
-    /// Starts a proxy with every link so shaped, and rewrites the configurations to go through it.
+    /// Starts a proxy that gives every link this shape, and rewrites the configurations to use it.
     pub fn start(program: &Path, sites: &[Site], shape: &Shape) -> Result<Wan, LoadError> {
         Wan::start_between(program, sites, shape, |_, _| true)
     }
@@ -90,8 +92,8 @@ impl Wan {
     }
 }
 
-/// Settings that such a network asks for, as (key, value): an election must outlast several journeys there and back (thesis, section
-/// 3.9: the broadcast time has to be far below the election time-out).
+/// Returns the settings that such a network needs, as (key, value). The election timeout must cover several
+/// round trips (Raft thesis, section 3.9: the broadcast time must be far below the election timeout).
 pub fn settings(shape: &Shape) -> Vec<(&'static str, String)> {
     let farthest = shape.latency + shape.jitter;
     let election = (5 * farthest).max(ELECTION_MIN);
@@ -104,7 +106,7 @@ pub fn settings(shape: &Shape) -> Vec<(&'static str, String)> {
     ]
 }
 
-/// Lets a node dial other members where `via` says, instead of at their own addresses.
+/// Rewrites a node's configuration so that it dials other members at the addresses that `via` returns.
 pub(crate) fn redirect(config: &Path, via: impl Fn(u8) -> Option<String>) -> Result<(), LoadError> {
     let file = |source| LoadError::file(config, "rewrite it", source);
     let text = std::fs::read_to_string(config).map_err(file)?;
@@ -136,7 +138,7 @@ mod tests {
     use crate::data_dir::Place;
 
     #[test]
-    fn far_networks_get_patient_elections() {
+    fn slow_networks_get_longer_election_timeouts() {
         let near = Shape::parse("latency=1ms,jitter=1ms").unwrap();
         assert_eq!(settings(&near), []);
         let far = settings(&Shape::parse("latency=50ms,jitter=50ms").unwrap());

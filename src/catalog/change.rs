@@ -1,20 +1,29 @@
-//! Creating and dropping classes: `check` validates a definition, and [`Change`] decides each next version of the catalog.
+//! Creates and drops classes (key prefixes with their own groups): `check` validates a definition, and
+//! [`Change`] decides each next version of the catalog.
+//!
+//! The *parent* class owns the prefix's keys while the class does not exist. A *fence* makes the parent's
+//! groups refuse those keys. The *horizon* is the newest client timestamp that the former groups may have
+//! seen (see `handovers`).
 //!
 //! Nothing here does I/O. A driver repeats four steps until [`Change::prepare`] returns `None`:
 //!
 //! 1. Give the newest committed catalog to [`Change::prepare`].
 //! 2. Do what the [`Preparation`] says in every group of the parent class.
-//! 3. Give the horizon that the groups report to [`Change::note_horizon`], and the [`Finding`] to [`Change::next_version`].
+//! 3. Give the horizon that the groups report to [`Change::note_horizon`], and the [`Finding`] to
+//!    [`Change::next_version`].
 //! 4. Compare-and-set that version in group 1. Whether it wins or loses, group 1 then holds a newer catalog.
 //!
-//! Each version follows from the catalog that was prepared, and commits only directly after it. So a class becomes active only if its
-//! prefix has been fenced without interruption since the scan, whatever other changes run at the same time.
+//! Each version follows from the catalog that was prepared, and commits only directly after it. So a class
+//! becomes active only if its prefix has been fenced without interruption since the scan, whatever other
+//! changes run at the same time.
 //!
-//! Before the first Byzantine-tolerant class becomes `Active`, every node must have the signed `Creating` version in its log. From then on
-//! no correct node accepts an unsigned version, so a faulty leader of group 1 cannot give a lagging node a forged one.
+//! Before the first Byzantine-tolerant class becomes `Active`, every node must have the signed `Creating`
+//! version in its log. From then on no correct node accepts an unsigned version, so a faulty leader of group
+//! 1 cannot give a lagging node a forged one.
 //!
-//! A group that is created at run time starts without fences, because its replicas may create it from different versions. That is safe
-//! because every front end that knows the group also knows the classes below it.
+//! A group that is created at run time starts without fences, because its replicas may create it from
+//! different versions. That is safe because every front end that knows the group also knows the classes whose
+//! prefixes extend the group's.
 
 use super::handovers::Handover;
 use super::resize::Phase;
@@ -33,17 +42,18 @@ use std::fmt::Write;
 pub const BYZANTINE_MEMBERS_MIN: usize = 4;
 /// Cores count a quota in MiB, in 32 bits.
 const MEMORY_BYTES_MAX: u64 = (u32::MAX as u64) << 20;
-/// A change needs at most five versions. The rest is for versions that it loses to other changes.
+/// The limit on the versions that one change proposes. It needs at most five, and the rest allows for losing
+/// the compare-and-set to other changes.
 const VERSIONS_MAX: u32 = 32;
-/// An error shows this much of a key.
+/// An error shows at most this many bytes of a key.
 pub const EXAMPLE_BYTES_MAX: usize = 128;
 
-/// What a new class takes from its cluster.
+/// The properties that a new class inherits from its cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Cluster {
     /// All nodes.
     pub nodes: NodeSet,
-    /// The signing keys that are known, by rising id.
+    /// The known signing keys, in ascending order of id.
     pub keys: Vec<(NodeId, VerifyingKey)>,
     /// The operator's key.
     pub operator: Option<VerifyingKey>,
@@ -163,7 +173,7 @@ pub enum ChangeError {
     Region(#[from] super::regions::RegionError),
 }
 
-/// What an operator asks for at run time.
+/// An operator's request to create or drop a class at run time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Request {
     /// Create a class. It succeeds without a change if an equal one is active.
@@ -177,9 +187,9 @@ pub enum Request {
 pub struct Preparation {
     /// The prefix of the class that changes.
     pub prefix: String,
-    /// First make the group adopt the fences of the catalog.
+    /// Whether the group must first adopt the catalog's fences.
     pub fence: bool,
-    /// Then search it for a key with the prefix.
+    /// Whether it must then be searched for a key with the prefix.
     pub scan: bool,
 }
 
@@ -201,9 +211,10 @@ pub struct Change {
     request: Request,
     cluster: Cluster,
     nodes: Option<Nodes>,
-    /// The class that this change has worked on. A later class with the same name is another one.
+    /// The first group of the class that this change works on. It distinguishes that class from a later one
+    /// with the same name.
     class: Option<GroupId>,
-    /// The key because of which the creation is being undone.
+    /// The existing key that has caused the creation to be undone.
     example: Option<Vec<u8>>,
     versions: u32,
     replicas: Option<u8>,
@@ -271,7 +282,7 @@ impl Catalog {
         Catalog { version: self.version.saturating_add(1), signature: None, ..self.clone() }
     }
 
-    /// The next version, in which a class has another state, or is removed.
+    /// The next version, in which a class has another state, or is removed if `state` is `None`.
     fn with_state(&self, class: &Class, state: Option<ClassState>) -> Catalog {
         let (mut next, ids) = (self.successor(), self.whole(class).ids());
         next.classes.retain_mut(|other| {
@@ -337,7 +348,8 @@ pub fn check_genesis(default: &Class, definitions: &[Definition]) -> Result<(), 
             && catalog.classes.last().is_some_and(|last| {
                 catalog.whole(last).partitions.saturating_add(definition.partitions) <= SETS_MAX
             });
-        // It leaves only the metadata to group 1.
+        // A definition of the default class moves its keys to other groups, and leaves only the metadata in
+        // group 1.
         let is_default = (&*definition.name, &*definition.prefix, definition.protocol)
             == (DEFAULT_CLASS, "", default.protocol)
             && default.partitions == 1
@@ -423,7 +435,7 @@ impl Request {
         if let Request::Create(definition) = self { definition.nodes } else { None }
     }
 
-    /// The same with the members of a new class chosen by its regions.
+    /// Returns the request with the members of a new class chosen by its regions.
     pub fn placed(self, catalog: &Catalog, nodes: &Nodes) -> Result<Request, ChangeError> {
         Ok(match self {
             Request::Create(definition) => {
@@ -440,7 +452,7 @@ impl Request {
             && definition.protocol.capabilities().has_witnesses()
             && (witnesses.len(), witnesses.and(nodes.voters).len()) == (1, 0)
             && 2 <= nodes.voters.len()
-            // A repeated command must still find a class equal that was created without the witness.
+            // A repeated command must still match a class that was created without the witness.
             && catalog.named(&definition.name).is_none_or(|class| class.state == ClassState::Dropping || class.locality.witnesses == witnesses)
         {
             (definition.nodes, definition.locality.witnesses) = (Some(nodes.voters.or(witnesses)), witnesses);
@@ -505,7 +517,7 @@ impl Change {
         Change { named_nodes: nodes.filter(|_| level::ATOMICITY <= self.cluster.level), ..self }
     }
 
-    /// Lets it drop a class whose unreachable members may go on serving.
+    /// Allows dropping a class whose unreachable members may go on serving.
     pub fn accepting_loss(self, accepts_loss: bool) -> Change {
         Change { accepts_loss, ..self }
     }
@@ -515,7 +527,8 @@ impl Change {
         matches!(self.request, Request::Drop(_)) && !self.accepts_loss
     }
 
-    /// Refuses a drop if a group has a quorum outside the nodes that will hear of it. `before` is the catalog with which the change began.
+    /// Refuses a drop if a group has a quorum outside the `reached` nodes, which will learn of it. `before`
+    /// is the catalog with which the change began.
     pub fn check_reached(&self, before: &Catalog, reached: NodeSet) -> Result<(), ChangeError> {
         let name = self.request.name();
         let unreached_quorum = |set: &Class| {
@@ -532,25 +545,26 @@ impl Change {
         }
     }
 
-    /// What was asked for.
     pub fn request(&self) -> &Request {
         &self.request
     }
-    /// Whether it has proposed a version. If not, a finished change found nothing to do.
+    /// Whether this change has proposed a version. If not, a finished change found nothing to do.
     pub fn has_proposed(&self) -> bool {
         0 < self.versions
     }
 
-    /// Whether it records a [`Handover`], for which the groups must be asked even if a preparation has nothing else to do.
+    /// Whether this change records a [`Handover`], for which the groups must be asked even if a preparation
+    /// has nothing else to do.
     pub fn needs_horizon(&self) -> bool {
         level::ATOMICITY <= self.cluster.level
     }
-    /// Takes a lower bound for the horizon of the class's [`Handover`].
+    /// Records a lower bound for the horizon of the class's [`Handover`].
     pub fn note_horizon(&mut self, horizon: Stamp) {
         self.horizon = self.horizon.max(horizon);
     }
 
-    /// What must be done before the version after `current` is published. `None` when the change is complete.
+    /// Returns what must be done before the version after `current` is published, or `None` when the change
+    /// is complete.
     pub fn prepare(&mut self, current: &Catalog) -> Result<Option<Preparation>, ChangeError> {
         let class = self.class_in(current);
         let preparation = match &self.request {
@@ -570,7 +584,8 @@ impl Change {
         if VERSIONS_MAX <= self.versions {
             return Err(ChangeError::Contended);
         }
-        // A creation first removes an earlier class of its name that is being dropped. That class is not its own.
+        // A creation first removes an earlier class of the same name that is being dropped. That class must
+        // not be recorded as the one being created.
         let is_drop = matches!(self.request, Request::Drop(_));
         if let Some(class) = class.filter(|class| is_drop || class.state != ClassState::Dropping) {
             self.class = Some(class.first_group);
@@ -578,7 +593,7 @@ impl Change {
         Ok(Some(preparation))
     }
 
-    /// The prefix, and whether to fence and to scan.
+    /// Returns the prefix, and whether to fence and to scan.
     fn prepare_creation<'a>(
         &self,
         current: &Catalog,
@@ -624,7 +639,8 @@ impl Change {
                 return Err(ChangeError::Leaving(id));
             }
         }
-        // A new group starts without fences. That is safe only if every front end that knows it also routes by the classes below it.
+        // A new group starts without fences. That is safe only if every front end that knows it also routes
+        // by the classes whose prefixes extend its own.
         let prefix = &definition.prefix;
         let overlaps = |class: &&Class| class.prefix.starts_with(prefix) || prefix.starts_with(&class.prefix);
         match current.classes.iter().filter(overlaps).find(|class| class.state != ClassState::Active) {

@@ -1,7 +1,7 @@
-//! The ids under which nodes and native clients are clients of a group.
+//! Maps nodes and native clients to the ids that they have as clients of a consensus group.
 //!
-//! In group 1, the ids from 64 are those of native clients. In the other groups 64 to 126 stand for nodes, so there those native clients
-//! have 192 to 254.
+//! In group 1, the ids from 64 on are those of native clients. In the other groups, 64 to 126 stand for
+//! nodes, so there those native clients have the ids 192 to 254.
 
 use super::{Catalog, node_at};
 use quorate_core::base::{Arrange, GROUP_ONE, GroupId, NodeId};
@@ -11,7 +11,7 @@ use quorate_core::limits::{NODES_MAX, is_client};
 use quorate_core::wire::members::{NativeClient, client_position};
 
 const OFFSET: u8 = 128;
-/// The one id that stands for no node.
+/// The first client id that stands for no node, and so needs no shift.
 const UNSHIFTED: u8 = 2 * NODES_MAX as u8 + 1;
 
 /// The id of a node or a native client as a client of the groups other than group 1.
@@ -32,7 +32,7 @@ pub fn sender_of(group: GroupId, id: NodeId) -> NodeId {
     }
 }
 
-/// The keys of a class, with those of these native clients.
+/// Returns a class's keys together with those of these native clients.
 pub fn with_client_keys(
     keys: impl IntoIterator<Item = (NodeId, VerifyingKey)>,
     clients: &[NativeClient],

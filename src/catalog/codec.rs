@@ -1,4 +1,4 @@
-//! The bytes of a [`Catalog`]. All integers are little endian.
+//! The binary encoding of a [`Catalog`]. All integers are little endian.
 //!
 //! ```text
 //! catalog   "QUOCAT01" · cluster 16 · version u64 · next group u32 · classes u16 · class... · optional signature 64
@@ -16,6 +16,9 @@
 //! dealing   if bit 6 of `faulty` is set: length u16 · bytes
 //! text      length u8 · UTF-8                 optional   0 u8, or 1 u8 and the value
 //! ```
+//!
+//! An *era* is the period between two protocol switches of a class. A *dealing* is a set of threshold key
+//! shares.
 
 use super::regions::Locality;
 use super::sections::Sections;
@@ -40,7 +43,7 @@ const HAS_ERA: u8 = 0x80;
 const STATES: [ClassState; 3] = [ClassState::Creating, ClassState::Active, ClassState::Dropping];
 
 impl Catalog {
-    /// Its bytes, with the signature.
+    /// Encodes the catalog, with its signature.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = self.content();
         put_optional(&mut out, self.signature.as_ref().map(|signature| signature.classical.0));
@@ -86,7 +89,7 @@ impl Catalog {
     pub fn sign(&mut self, operator: &SigningKey) {
         self.signature = Some(operator.sign_hybrid(&self.digest().0));
     }
-    /// Whether it carries a valid signature of `operator`, or else of the key that has replaced that one.
+    /// Whether the catalog carries a valid signature of `operator`, or of the key that has replaced it.
     pub fn is_signed_by(&self, operator: VerifyingKey) -> bool {
         self.signature
             .as_ref()
@@ -319,7 +322,7 @@ impl Configuration {
         let (members, learners, witnesses, retired) = (set()?, set()?, set()?, set()?);
         let (wide_ids, keys) = (take_ids(bytes)?, take_keys(bytes)?);
         let (faulty, dealing) = member_dealing::take(bytes, faulty)?;
-        // An epoch shares a word with the view number, and the next epoch must exist.
+        // The epoch shares a 64-bit integer with the view number, and the next epoch must fit too.
         (epoch < u32::MAX.into()).then_some(Configuration {
             epoch,
             faulty,

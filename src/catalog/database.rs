@@ -1,10 +1,12 @@
-//! The stored form of a key in databases 1 to 15: `name · MARK · database u8`.
+//! Encodes Redis's numbered databases in the keys. A key in databases 1 to 15 is stored as
+//! `name · MARK · database u8`.
 
 use std::borrow::Cow;
 
 /// The number of databases.
 pub const COUNT: usize = 16;
-/// Not UTF-8, so that no class prefix reaches into it. Its tail is arbitrary, so that no existing key ends with it.
+/// Not valid UTF-8, so that no class prefix can extend into it. Its last bytes are arbitrary, so that no
+/// existing key ends with it.
 const MARK: [u8; 7] = *b"\xffdb\xfe\x8e\x13\xc9";
 
 /// The name that clients know a stored key by, and its database.
@@ -16,7 +18,7 @@ pub fn split(key: &[u8]) -> (&[u8], u8) {
     }
 }
 
-/// A stored key as messages name it.
+/// Formats a stored key for error messages.
 pub fn describe(key: &[u8]) -> String {
     match split(key) {
         (name, 0) => format!("\"{}\"", name.escape_ascii()),

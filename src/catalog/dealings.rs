@@ -1,7 +1,9 @@
-//! The threshold keys of the classes whose protocol needs them (`Capabilities::dealt_keys`).
+//! Supplies the threshold keys of the classes whose protocol needs them (`Capabilities::dealt_keys`). A
+//! *dealing* is one set of key shares for a class's members.
 //!
-//! A new class, a switched class and a new target of a move lack their dealing until the operator's command adds it. No node accepts such a catalog.
-//! Classes with the same members may share a dealing, because every use of a key names the group.
+//! A new class, a class that has switched protocol, and the new target of a move lack their dealing until the
+//! operator's command adds it. No node accepts such a catalog. Classes with the same members may share a
+//! dealing, because every use of a key names the group.
 
 use super::{Catalog, Configuration};
 use quorate_core::crypto::threshold::{Dealing, Recipients};
@@ -13,7 +15,7 @@ impl Catalog {
         self.deal_with(|recipients| Dealing::deal(recipients, seed))
     }
 
-    /// The same with the dealings that `deal` makes, one for each set of recipients.
+    /// Adds the missing dealings from `deal`, which is called once for each set of recipients.
     pub fn deal_with(&mut self, deal: impl Fn(Recipients) -> Option<Dealing>) -> Result<(), String> {
         let mut dealt: Vec<Dealing> = Vec::new();
         self.supply_dealings(|recipients| {

@@ -1,7 +1,9 @@
-//! The prefixes whose keys have passed to other groups because a class was created or dropped. They need feature level 6.
+//! Records the prefixes whose keys have passed to other groups because a class was created or dropped. Such a
+//! record is a *handover*, and needs feature level 6.
 //!
-//! The records of `ONCE` stay behind then, and those of a dropped class are lost. So front ends refuse a client whose id is old enough
-//! for an earlier attempt to have run in the former groups. A front end that routes by a catalog also has its handovers.
+//! The deduplication records of the `ONCE` command stay behind in the former groups, and those of a dropped
+//! class are lost. So front ends refuse a client whose id is old enough for an earlier attempt to have run in
+//! the former groups. A front end that routes by a catalog also has its handovers.
 //!
 //! ```text
 //! handovers   count u16 · (length u8 · prefix · horizon u64 · is open u8)...
@@ -24,11 +26,11 @@ pub struct Handover {
     pub is_open: bool,
 }
 
-/// By prefix.
+/// The handovers, by prefix.
 pub type Handovers = BTreeMap<Vec<u8>, Handover>;
 
 impl Handover {
-    /// The one that refuses the clients of both.
+    /// Combines two handovers into one that refuses the clients of both.
     pub fn join(self, other: Handover) -> Handover {
         Handover { horizon: self.horizon.max(other.horizon), is_open: self.is_open || other.is_open }
     }
@@ -46,7 +48,7 @@ impl Catalog {
         self.sections().handovers.get(prefix.as_bytes()).is_some_and(|handover| handover.is_open)
     }
 
-    /// Records a handover. The horizon of a prefix never falls.
+    /// Records a handover. The horizon of a prefix never decreases.
     pub(super) fn hand_over(&mut self, prefix: &str, Handover { horizon, is_open }: Handover) {
         let handover = self.sections_mut().handovers.entry(prefix.into()).or_default();
         *handover = Handover { horizon: horizon.max(handover.horizon), is_open };

@@ -1,7 +1,12 @@
-//! The [`Catalog`]: which groups a cluster has, and which group owns each key.
+//! The [`Catalog`]: which consensus groups a cluster has, and which group owns each key.
 //!
-//! A [`Class`] is the keys with one prefix, replicated by one protocol. It consists of one group per partition, with consecutive ids. The
-//! catalog is one versioned document that is replaced whole. Version 0 follows from the configuration; later versions are ordered by group 1.
+//! A [`Class`] is the set of keys with one prefix, replicated by one protocol. Its hash slots are divided
+//! into *partitions*, each replicated by one group, and these groups have consecutive ids. *Group 1* also
+//! holds the cluster's metadata. An *era* is the period in which a class runs one protocol, between two
+//! switches.
+//!
+//! The catalog is one versioned document that is replaced whole. Version 0 follows from the configuration,
+//! and group 1 orders the later versions.
 
 pub mod change;
 pub mod clients;
@@ -47,14 +52,14 @@ use switch::Era;
 
 /// The name of the class that owns all keys without a matching prefix.
 pub const DEFAULT_CLASS: &str = "default";
-/// The size of an encoded catalog. It travels as one argument, one message and one log record.
+/// The maximum size of an encoded catalog. It travels as one argument, one message and one log record.
 pub const CATALOG_BYTES_MAX: usize = 256 << 10;
-/// The number of groups that exist at one time.
+/// The maximum number of groups that exist at one time.
 pub const GROUPS_MAX: u32 = 65_536;
-/// The length of a class's name, and of its prefix, in bytes.
+/// The maximum length of a class's name, and of its prefix, in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 255;
 
-/// What an operator asks for, in the configuration or at run time.
+/// An operator's definition of a class, from the configuration or at run time.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Definition {
     /// The name of the class.
@@ -73,10 +78,11 @@ pub struct Definition {
     pub locality: Locality,
 }
 
-/// Where a class is in its life. Only an active class has groups on the nodes and receives commands.
+/// The lifecycle state of a class. Only an active class has groups on the nodes and receives commands.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ClassState {
-    /// The groups that own the prefix so far are being fenced and checked for keys.
+    /// The groups that have owned the prefix so far are being fenced (made to refuse its keys) and checked
+    /// for existing keys.
     Creating,
     /// It serves its keys.
     Active,
@@ -91,7 +97,7 @@ pub struct Class {
     pub name: String,
     /// The protocol of its groups.
     pub protocol: ProtocolKind,
-    /// As unique as the name, and empty only for the default class.
+    /// Unique in the same way as the name, and empty only for the default class.
     pub prefix: String,
     /// The group of partition 0. The others follow it.
     pub first_group: GroupId,
@@ -101,12 +107,13 @@ pub struct Class {
     pub members: NodeSet,
     /// How many members may be Byzantine; 0 under a crash-tolerant protocol.
     pub faulty: u8,
-    /// Its initial quota; see [`Definition::memory_max`]. [`Catalog::memory_max`] has the present one.
+    /// Its initial quota; see [`Definition::memory_max`]. [`Catalog::memory_max`] has the current one.
     pub memory_max: Option<u64>,
     /// The feature level at which its groups start.
     pub level: u64,
-    /// The initial signing keys of all nodes, members or not, by rising id. Empty under a crash-tolerant protocol.
-    /// In a post-quantum cluster their fingerprints follow ([`quorate_core::crypto::hybrid::identity_slot`]).
+    /// The initial signing keys of all nodes, members or not, in ascending order of id. Empty under a
+    /// crash-tolerant protocol. In a post-quantum cluster their fingerprints follow
+    /// ([`quorate_core::crypto::hybrid::identity_slot`]).
     pub keys: Vec<(NodeId, VerifyingKey)>,
     /// The operator's key when the class was created.
     pub operator: Option<VerifyingKey>,
@@ -116,7 +123,7 @@ pub struct Class {
     pub state: ClassState,
     /// The regions of its data, its witness and its leaders.
     pub locality: Locality,
-    /// Its switches of protocol. The fields that describe its initial members refer to the start of this era.
+    /// Its current era. The fields that describe its initial members refer to the start of this era.
     pub era: Era,
 }
 
@@ -125,15 +132,16 @@ pub struct Class {
 pub struct Catalog {
     /// The cluster that it is valid for.
     pub cluster: ClusterId,
-    /// Rises by one with each change.
+    /// Increases by one with each change.
     pub version: u64,
     /// The id of the next new group. Ids are never reused.
     pub next_group: GroupId,
-    /// By rising `first_group`. The first is the default class, and it begins with group 1.
+    /// In ascending order of `first_group`. The first is the default class, and it begins with group 1.
     pub classes: Vec<Class>,
     /// The placements that do not follow from their class alone, by the class's first group.
     pub placements: BTreeMap<GroupId, Arc<Placement>>,
-    /// For each position, the last node that has begun to leave the cluster. By rising position.
+    /// For each node position, the last node there that has begun to leave the cluster. In ascending order of
+    /// position.
     pub departed: Vec<MemberId>,
     /// The last version that added a node to the cluster, removed one or changed its key.
     pub nodes_changed: u64,
@@ -157,7 +165,7 @@ impl ClassState {
 }
 
 impl Definition {
-    /// One group on all nodes, without a quota of its own.
+    /// Defines a class with one group on all nodes, without a quota of its own.
     pub fn new(name: impl Into<String>, protocol: ProtocolKind, prefix: impl Into<String>) -> Definition {
         let (name, prefix, locality) = (name.into(), prefix.into(), Locality::default());
         Definition { name, protocol, prefix, nodes: None, partitions: 1, memory_max: None, locality }
@@ -222,7 +230,8 @@ impl Class {
 }
 
 impl Catalog {
-    /// Version 0: the default class, and the classes that the configuration lists. They take the level, keys and operator of `default`.
+    /// Builds version 0 from the default class and the classes that the configuration lists. They take the
+    /// feature level, keys and operator of `default`.
     pub fn genesis(cluster: ClusterId, default: Class, definitions: &[Definition]) -> Catalog {
         let next_group = GroupId(GROUP_ONE.0 + default.partitions);
         let mut catalog = Catalog::new(cluster, 0, next_group, Vec::new());
@@ -249,7 +258,8 @@ impl Catalog {
         }
     }
 
-    /// Appends a class, without checking the definition. `cluster` supplies all nodes, their keys, the operator and the level.
+    /// Appends a class, without checking the definition. `cluster` supplies all nodes, their keys, the
+    /// operator and the feature level.
     fn push(&mut self, definition: &Definition, cluster: &Class, state: ClassState) {
         let Definition { name, protocol, prefix, nodes, partitions, memory_max, locality } =
             definition.clone();
@@ -293,7 +303,8 @@ impl Catalog {
         let class = &self.classes[after.checked_sub(1)?];
         (class.state == ClassState::Active && class.ids().contains(&group.0)).then_some(class)
     }
-    /// Whether a group is gone for good: its id was given out, and its class is neither active nor being created.
+    /// Whether a group is gone for good: its id was allocated, and its class is neither active nor being
+    /// created.
     pub fn has_dropped(&self, group: GroupId) -> bool {
         let holds = |class: &Class| class.state != ClassState::Dropping && class.ids().contains(&group.0);
         (GROUP_ONE..self.next_group).contains(&group) && !self.classes.iter().any(holds)
@@ -350,7 +361,8 @@ impl Catalog {
         };
         // The default class is fixed by each node's configuration, which may lack the keys that were added to the others'.
         let (first, first_before) = (self.default_class(), earlier.default_class());
-        // A class that is being created has no groups, and its version may have lost the compare-and-set. So its ids bind nothing.
+        // A class that is being created has no groups, and its version may have lost the compare-and-set. So
+        // its ids may be allocated again.
         let is_tentative =
             |last: &&Class| last.state == ClassState::Creating && last.ids().end == earlier.next_group.0;
         let unused =

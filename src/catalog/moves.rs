@@ -1,26 +1,37 @@
-//! Moving classes between nodes: a [`Move`] decides the versions of the catalog. Nothing here does I/O.
+//! Moves classes between nodes: a [`Move`] decides the versions of the catalog. Nothing here does I/O.
+//!
+//! A class's *hosts* are the nodes that hold its replicas, and its *target* is the membership that it is
+//! moving to. Groups name a node by its *position* (1 to 63), which later nodes reuse. A *wide id* adds a
+//! *generation*, which tells the holders of a position apart. An *era* is a period between two restarts of a
+//! class's groups with a new protocol, new keys or new members.
 //!
 //! 1. [`Move::begin`] gives each affected class a target, and makes the new members hosts.
 //! 2. The driver changes the members of every group of those classes to the target.
 //! 3. [`Catalog::end_moves`] makes the targets current. The nodes that have left then delete their replicas.
 //!
-//! Each step follows from the committed catalog and the groups' members, so a repeated command continues an interrupted one.
+//! Each step follows from the committed catalog and the groups' members, so a repeated command continues an
+//! interrupted one.
 //!
-//! Each risk is followed by its defence:
+//! The risks and their defences:
 //!
-//! - An empty replica votes in place of an earlier one at its position. Hosts are named by wide id. Within the class, a joiner's generation
-//!   is the catalog version that added it, and it votes only in configurations that list that generation.
-//! - A replica that has missed a node's addition reports its removal as complete. A membership reaches a target only if it records every
-//!   removal. A group that never had the node first admits it as a learner.
-//! - The operator signs two memberships for one epoch. All groups of a PBFT class share one epoch, and a target must be reached before the
-//!   next is published. Rounds name the catalog by digest. A node that knows a signed move rejects an older catalog from group 1.
-//! - Old signed batches are replayed when a node returns. A PBFT class forgets a position's sessions only in an epoch that has no key for
-//!   it. Such an epoch lies between any two nodes at one position.
-//! - Members keep only 64 epoch certificates. Joiners and non-members start from the membership in the signed catalog.
-//! - A class is created on a node that is leaving. Both are compare-and-sets of the catalog. It records the departed nodes and the version
-//!   of the last change of nodes, and a creation checks both. A move is refused while a class is `Creating`.
-//! - A node leaves a class and returns before its agents have noticed. The directory shows the group without a replica until the drop is
-//!   durable, and for one more second.
+//! - An empty replica could vote in place of an earlier one at its position. So hosts are named by wide id.
+//!   Within the class, a joiner's generation is the catalog version that added it, and it votes only in
+//!   configurations that list that generation.
+//! - A replica that has missed a node's addition could report its removal as complete. So a membership
+//!   reaches a target only if it records every removal. A group that never had the node first admits it as a
+//!   learner.
+//! - The operator could sign two memberships for one epoch. So all groups of a PBFT class share one epoch,
+//!   and a target must be reached before the next is published. Rounds name the catalog by digest. A node
+//!   that knows a signed move rejects an older catalog from group 1.
+//! - Old signed batches could be replayed when a node returns. So a PBFT class forgets a position's sessions
+//!   only in an epoch that has no key for it. Such an epoch lies between any two nodes at one position.
+//! - Members keep only 64 epoch certificates. So joiners and non-members start from the membership in the
+//!   signed catalog.
+//! - A class could be created on a node that is leaving. Both changes are compare-and-sets of the catalog. It
+//!   records the departed nodes and the version of the last change of nodes, and a creation checks both. A
+//!   move is refused while a class is `Creating`.
+//! - A node could leave a class and return before its threads have noticed. So its directory of groups shows
+//!   the group without a replica until the drop is durable, and for one more second.
 
 mod eras;
 
@@ -36,14 +47,14 @@ use quorate_core::wire::members::{MemberId, MemberRole};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// What an operator asks for.
+/// An operator's request to change the members or keys of one class or of the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Move {
     /// The class to change. `None` if the nodes leave and join the whole cluster.
     pub class: Option<String>,
     /// The node that leaves.
     pub from: Option<MemberId>,
-    /// The node that joins or gets another role. If it replaces a node, it takes that one's role instead.
+    /// The node that joins or gets another role. If it replaces a node, it takes that node's role instead.
     pub to: Option<(MemberId, MemberRole)>,
     /// The region of `to`, if it joins the cluster and has reported one.
     pub region: Option<String>,
@@ -51,9 +62,10 @@ pub struct Move {
     pub must_be_member: bool,
     /// The signing key of a node, a native client or the [`OPERATOR`], which every affected Byzantine-tolerant class is to have.
     pub key: Option<(NodeId, VerifyingKey)>,
-    /// That node's link key. The classes of a post-quantum cluster list it too.
+    /// That node's key for peer connections. The classes of a post-quantum cluster list it too.
     pub link_key: Option<PublicKey>,
-    /// Whether they only forget any other key at that position. See [`Move::preceding`].
+    /// Whether the classes only forget any other key at that position, without adding `key`. See
+    /// [`Move::preceding`].
     pub vacates: bool,
     /// The number of Byzantine members that the named class, or else the default class, is to tolerate.
     pub faulty: Option<u8>,
@@ -190,8 +202,9 @@ impl Catalog {
 }
 
 impl Move {
-    /// The move that must end before this one, if a class still has the key of an earlier node at the new node's position. A group forgets
-    /// that node's sessions in an epoch without its key. Otherwise a Byzantine node could leave one that blocks its successor's batches.
+    /// The move that must end before this one, if a class still has the key of an earlier node at the new
+    /// node's position. A group forgets that node's sessions in an epoch without its key. Otherwise a
+    /// Byzantine node could leave a session that blocks its successor's batches.
     pub fn preceding(&self, catalog: &Catalog) -> Option<Move> {
         let ((node, _), (position, key)) = self.to.zip(self.key)?;
         let has_other_key = |class: &Class| {
@@ -320,7 +333,7 @@ impl Move {
 
     fn classes<'a>(&self, catalog: &'a Catalog) -> Result<Vec<&'a Class>, MoveError> {
         let Some(name) = &self.class else {
-            // Its members were chosen from the nodes before this move.
+            // A class that is being created chose its members from the nodes before this move.
             if let Some(class) = catalog.classes.iter().find(|class| class.state == ClassState::Creating) {
                 return Err(MoveError::Creating(class.name.clone()));
             }
@@ -333,7 +346,8 @@ impl Move {
         }
     }
 
-    /// Whether this is a replacement by healing, whose spare the class must not use. The class then only loses the member.
+    /// Whether this is an automatic replacement of a failed node by a spare that the class must not use. The
+    /// class then only loses the member.
     fn is_withheld(&self, class: &Class, catalog: &Catalog) -> bool {
         let Some((lost, (spare, _))) = self.from.zip(self.to).filter(|_| self.class.is_none()) else {
             return false;
@@ -443,7 +457,7 @@ impl Configuration {
         version: u64,
     ) -> Result<Host, MoveError> {
         let (position, name) = (node.position(), || class.name.clone());
-        // A new generation would make that node delete replicas that some groups may still count on.
+        // A new generation would make that node delete replicas that some groups may still rely on.
         if let Some(host) = placement.hosts.iter().find(|host| host.node.position() == position) {
             return Err(MoveError::StillHost { class: name(), node: host.node });
         }

@@ -1,6 +1,8 @@
-//! The classes whose nodes the operator has named. Healing, rebalancing, a resize and the removal of a node keep their data on those.
+//! Confines a class (a key prefix with its own groups) to the nodes that the operator has named for it.
+//! Automatic healing, rebalancing, resizing and the removal of a node keep its data on those nodes.
 //!
-//! Only a command that names another node for the class, or as the successor of a member, gives it to that node.
+//! The class moves to another node only if a command names that node for the class, or as the successor of a
+//! member.
 //!
 //! ```text
 //! named nodes   count u16 · (length u8 · the class's name · positions u64)...
@@ -13,7 +15,8 @@ use quorate_core::base::{NodeId, NodeSet, level};
 use quorate_core::wire::members::{MemberId, MemberRole, array, text};
 use std::collections::BTreeMap;
 
-/// By class. A class may also use its present members, so only the other nodes need to be listed.
+/// The named nodes, by class name. A class may also use its current members, so only the other nodes need to
+/// be listed.
 pub type NamedNodes = BTreeMap<String, NodeSet>;
 
 impl Catalog {
@@ -28,12 +31,13 @@ impl Catalog {
         self.sections().named_nodes.as_ref()?.get(class).copied()
     }
 
-    /// Whether the class is too old to record if its nodes were named.
+    /// Whether the class predates the recording of named nodes, so that it may have some without a record.
     pub fn may_have_named_nodes(&self, set: &Class) -> bool {
         set.level < level::ATOMICITY && !set.prefix.is_empty() && !self.is_spread(set)
     }
 
-    /// Such a class began on all voters unless its nodes were named, or followed from its regions.
+    /// Infers whether such an old class had named nodes. It began on all voters unless its nodes were named
+    /// or followed from its regions.
     fn was_named(&self, set: &Class) -> bool {
         let has_left = |node: NodeId| self.departed.iter().any(|id| id.position() == node);
         self.may_have_named_nodes(set)
@@ -63,7 +67,7 @@ impl Catalog {
         self.sections_mut().named_nodes.get_or_insert_default().insert(class.into(), nodes);
     }
 
-    /// Takes a position off the list of one class, or of all.
+    /// Removes a node from the list of one class, or of all classes.
     pub(super) fn unname_node(&mut self, class: Option<&str>, node: NodeId) {
         let all = self.sections_mut().named_nodes.iter_mut().flatten();
         all.filter(|(name, _)| class.is_none_or(|it| it == *name)).for_each(|(_, nodes)| nodes.remove(node));

@@ -1,7 +1,8 @@
-//! [`Operation`]: the record of a change of the cluster's nodes, from its first step to its last.
+//! [`Operation`]: the catalog's record of a running change of the cluster's nodes, such as an addition, removal or key rotation.
 //!
-//! The remaining steps follow from this record and the cluster's state, so anyone can continue it. A change of one class needs no such
-//! record, because its target or its era is in the catalog.
+//! The remaining steps follow from this record and the cluster's state, so any node or operator can continue
+//! it. A change of a single class needs no such record, because its target members or protocol switch are
+//! already in the catalog.
 //!
 //! ```text
 //! operation  flags u8 (1 final, 2 accepts loss, 4 by healing, 8 undo) · optional f u8 · change
@@ -18,24 +19,23 @@ use quorate_core::crypto::{PublicKey, VerifyingKey};
 use quorate_core::wire::members::{Member, MemberId, MemberRole, array, text};
 use std::fmt;
 
-/// The number of operations that can be unfinished at one time.
+/// The maximum number of unfinished operations.
 pub const OPERATIONS_MAX: usize = 16;
 const ROLES: [MemberRole; 3] = [MemberRole::Voter, MemberRole::Learner, MemberRole::Witness];
 
 /// A change that has begun and not ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation {
-    /// What it does.
     pub change: NodeChange,
     /// The number of Byzantine nodes to tolerate afterwards, if that changes.
     pub faulty: Option<u8>,
-    /// Whether the operator has accepted the loss of what only the leaving node holds.
+    /// Whether the operator has accepted losing the data that only the leaving node holds.
     pub accepts_loss: bool,
     /// Whether a step that cannot be undone may have been taken.
     pub is_final: bool,
-    /// Whether healing has begun it.
+    /// Whether automatic healing started it.
     pub by_healing: bool,
-    /// Whether it takes back a cancelled operation.
+    /// Whether it reverses a cancelled operation.
     pub is_undo: bool,
 }
 
@@ -57,7 +57,6 @@ pub enum NodeChange {
 /// A node that joins the cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Joiner {
-    /// Its id.
     pub id: MemberId,
     /// Its keys and addresses.
     pub member: Member,
@@ -68,11 +67,10 @@ pub struct Joiner {
 /// One rotation of a node's keys.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct NewKeys {
-    /// The node.
     pub id: MemberId,
-    /// The link key to revoke.
+    /// The key for peer connections that is revoked.
     pub old: PublicKey,
-    /// The next link key.
+    /// The next key for peer connections.
     pub key: PublicKey,
     /// The next signing key.
     pub signing_key: VerifyingKey,

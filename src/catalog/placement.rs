@@ -1,9 +1,11 @@
 //! [`Placement`]: which nodes host a class, and which members its groups are to have.
 //!
-//! Each group's own log is the authority on its members. A placement tells the nodes where to run replicas and where to send batches.
+//! Each group's own log is the authority on its members. A placement tells the nodes where to run replicas
+//! and where to send batches.
 //!
-//! A node can leave a class and return, so within a class a position's generation is not the node's. It is the version of the catalog
-//! in which the node became a host, or 0 for an initial member.
+//! Groups name a node by its *position* (1 to 63), and a *generation* tells the successive holders of a
+//! position apart. A node can leave a class and return, so its generation within a class differs from that in
+//! the cluster. It is the version of the catalog in which the node became a host, or 0 for an initial member.
 
 use super::clients::{client_id, is_native};
 use super::{Catalog, Class};
@@ -19,7 +21,8 @@ use std::sync::Arc;
 /// The replicas of a class.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Placement {
-    /// The nodes that run a replica of each group, by rising position. Invariant: includes the members of `current` and `target`.
+    /// The nodes that run a replica of each group, in ascending order of position. Invariant: includes the
+    /// members of `current` and `target`.
     pub hosts: Vec<Host>,
     /// The members that every group had when the last move ended.
     pub current: Configuration,
@@ -39,7 +42,8 @@ pub struct Host {
 /// The members of a class and their roles.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Configuration {
-    /// The number of moves and switches that lead to it. Where the operator signs changes, this is the epoch of every group.
+    /// The number of moves and protocol switches that led to this configuration. If the operator signs the
+    /// class's changes, this is the epoch of every group.
     pub epoch: u64,
     /// How many members may be Byzantine.
     pub faulty: u8,
@@ -60,7 +64,8 @@ pub struct Configuration {
 }
 
 impl Catalog {
-    /// The placement of one of its classes. That of the default class does not apply to group 1, which every node hosts.
+    /// The placement of a class. The default class's placement does not apply to group 1, which every node
+    /// hosts.
     pub fn placement(&self, class: &Class) -> Arc<Placement> {
         let stored = self.placements.get(&class.first_group).cloned();
         stored.unwrap_or_else(|| Arc::new(Placement::initial(class, &[])))
@@ -94,7 +99,7 @@ impl Placement {
         self.target.as_ref().unwrap_or(&self.current)
     }
 
-    /// The same for the replicas of an eventual class.
+    /// The hosts in the form that the replicas of an eventually consistent class need.
     pub fn merging_hosts(&self) -> Hosts {
         let (all, current, goal) = (self.positions(), self.current.members, self.goal().members);
         // All targets of one move have the same epoch, but each adds a host or makes one leave.
@@ -166,8 +171,9 @@ impl Configuration {
             || self.key_of(identity_slot(position)).is_some_and(|key| key.is_post_quantum())
     }
 
-    /// The same as a membership of a group of `class`. Links belong to the nodes, so addresses are empty, and so are link keys unless
-    /// they are post-quantum fingerprints.
+    /// Converts this configuration into the membership of a group of `class`. Connections belong to the
+    /// nodes, so the addresses are empty. So are the connection keys, unless they are post-quantum
+    /// fingerprints.
     ///
     /// Every node is also a client ([`client_id`]), so that it can send batches while it joins or leaves.
     pub fn membership(&self, class: &Class) -> Membership {

@@ -1,4 +1,4 @@
-//! [`Policy`]: what the operator decides in a zero-trust cluster, and no node can change.
+//! [`Policy`]: the settings of a zero-trust cluster that only the operator can change, and no node.
 //!
 //! ```text
 //! policy    first group u32 · token key 32 · optional healing mode u8 · 2 digests of users · writers
@@ -12,13 +12,14 @@ use quorate_core::base::{Digest, GroupId, NodeId, NodeSet, SortedMap};
 use quorate_core::crypto::VerifyingKey;
 use quorate_core::wire::members::array;
 
-/// The encoded rules of one native client.
+/// The maximum size of one native client's encoded rules.
 pub const RULES_BYTES_MAX: usize = 2048;
 
-/// Once a catalog has one, every later version has.
+/// The operator's zero-trust settings. Once a catalog has a policy, every later version has one too.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Policy {
-    /// The groups from this one on were created with the policy, so all their replicas can start closed.
+    /// The groups from this one on were created with the policy, so all their replicas can start closed to
+    /// writes.
     pub first_group: GroupId,
     /// Verifies the operator's tokens for the admin endpoints.
     pub token_key: VerifyingKey,
@@ -31,12 +32,12 @@ pub struct Policy {
     pub writers: Writers,
 }
 
-/// Whose writes a Byzantine-tolerant group executes: those of the native clients, within their rules.
+/// The clients whose writes a Byzantine-tolerant group executes: the native clients, within their rules.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Writers {
     /// The group is new, and takes no writes until it has the rules.
     pub is_closed: bool,
-    /// The nodes that the operator trusts to copy the keys in the present resize.
+    /// The nodes that the operator trusts to copy the keys in the current resize.
     pub copiers: NodeSet,
     /// The encoded ACL rules of each client that may not write everything.
     pub rules: SortedMap<NodeId, Vec<u8>>,
@@ -86,7 +87,7 @@ impl Writers {
         }
     }
 
-    /// Reads it from the start of untrusted bytes.
+    /// Decodes a value from the start of untrusted bytes.
     pub fn take(bytes: &mut &[u8]) -> Option<Writers> {
         let is_closed = take_optional::<0>(bytes)?.is_some();
         let (copiers, [count]) = (NodeSet(u64::from_le_bytes(array(bytes)?)), array(bytes)?);
@@ -111,7 +112,7 @@ impl Catalog {
             && self.class_of(group).is_some_and(|class| class.protocol.capabilities().is_byzantine())
     }
 
-    /// The next version, unsigned.
+    /// The next version, unsigned, with this policy.
     pub fn with_policy(&self, policy: Policy) -> Catalog {
         let mut next = self.successor();
         next.sections_mut().policy = Some(Box::new(policy));

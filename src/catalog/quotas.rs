@@ -1,7 +1,7 @@
-//! The memory quotas that were set in a running cluster.
+//! The memory quotas of classes that were changed in a running cluster.
 //!
-//! [`Class::memory_max`] stays the initial one, because the replicas' cores must keep equal settings. [`quorate_core::machine::quota`] puts a later
-//! one in force.
+//! [`Class::memory_max`] keeps the initial quota, because all replicas' consensus cores must have equal
+//! settings. [`quorate_core::machine::quota`] puts a later quota in force.
 
 use super::{Catalog, Class};
 use bytes::BufMut;
@@ -11,11 +11,12 @@ use quorate_core::machine::quota::Quota;
 use quorate_core::wire::members::array;
 use std::collections::BTreeMap;
 
-/// The largest quota. It equals that of `store.maxmemory`, which a restored default class gets.
+/// The largest quota. It equals the limit of `store.maxmemory`, which a restored default class gets as its
+/// quota.
 pub const QUOTA_BYTES_MAX: u64 = 1 << 44;
 
 impl Catalog {
-    /// The present quota of a whole class, as in [`Class::memory_max`].
+    /// The current quota of a whole class, as in [`Class::memory_max`].
     pub fn memory_max(&self, class: &Class) -> Option<u64> {
         self.sections()
             .quotas
@@ -38,8 +39,9 @@ impl Catalog {
         Some(Quota { bytes: self.whole(class).share_of(whole.bytes), ..*whole })
     }
 
-    /// The same, but a class with a number of replicas divides its quota among the partitions of its fullest node, so that it holds more on
-    /// more nodes. `default` is `store.maxmemory`.
+    /// Like `group_quota`, but a class whose partitions are spread over different nodes divides its quota
+    /// among the partitions of its fullest node. So it holds more data on more nodes. `default` is
+    /// `store.maxmemory`.
     pub fn quota_in_force(&self, class: &Class, default: u64) -> Option<Quota> {
         let (sets, changed) = (self.sets_of(class), self.group_quota(class));
         if sets.len() == 1 {
@@ -60,7 +62,8 @@ impl Catalog {
         })
     }
 
-    /// The next version, unsigned, in which `class` has a quota of at most [`QUOTA_BYTES_MAX`]. `None` if it has that one.
+    /// The next version, unsigned, in which `class` has this quota, which must be at most
+    /// [`QUOTA_BYTES_MAX`]. `None` if nothing would change.
     pub fn with_quota(&self, class: &Class, bytes: u64, eviction: Eviction) -> Option<Catalog> {
         let mut next = self.successor();
         let quota = Quota { version: next.version, bytes, eviction };

@@ -1,4 +1,5 @@
-//! [`Regions`]: where the nodes are. [`Locality`]: where a class may keep its data and its leaders.
+//! Placement by region. [`Regions`] says where the nodes are, and [`Locality`] where a class may keep its
+//! data and its leaders.
 
 use super::change::list;
 use super::{Catalog, Definition};
@@ -8,7 +9,7 @@ use quorate_core::base::{Arrange, NodeId, NodeSet, SortedMap, SortedSet};
 use quorate_core::wire::members::{MemberId, MemberRole, array, text};
 use std::collections::BTreeSet;
 
-/// The length of a region's name.
+/// The maximum length of a region's name.
 pub(crate) const REGION_BYTES_MAX: usize = 32;
 
 /// The region of each node, by position. Empty in a cluster without regions.
@@ -66,7 +67,7 @@ pub enum RegionError {
     NoRegion(NodeId),
 }
 
-/// Reads a region's name, in any case. The name also fits a class's name and a key prefix.
+/// Parses a region's name, ignoring case. The result is also valid within a class's name and a key prefix.
 pub fn region_name(typed: &str) -> Result<String, RegionError> {
     let name = typed.trim().to_ascii_lowercase();
     let is_valid = name.starts_with(|first: char| first.is_ascii_alphabetic())
@@ -102,7 +103,7 @@ impl Regions {
         let sets = self.names().into_iter().map(|name| self.nodes(name).and(members));
         sets.filter(|set| !set.is_empty()).collect()
     }
-    /// Each node with its region, by rising position.
+    /// Each node with its region, in ascending order of position.
     pub fn iter(&self) -> impl Iterator<Item = (NodeId, &str)> {
         self.0.iter().map(|(node, name)| (*node, name.as_str()))
     }
@@ -142,7 +143,8 @@ impl Regions {
         }
         let count = self.split(members).len();
         let faulty = count.saturating_sub(1) / 3;
-        // Outside the core, replies and digests are believed when more than a third of the members agree.
+        // Outside the consensus core, replies and digests are trusted when more than a third of the members
+        // agree.
         let (held, members) = (self.exposed(members), members.len());
         if faulty == 0 {
             Err(RegionError::TooFewRegions { protocol, count })
@@ -153,14 +155,15 @@ impl Regions {
         }
     }
 
-    /// The most members that the tolerated number of faulty regions can hold. That number counts as at least one.
+    /// The largest number of members that the tolerated number of faulty regions can hold. At least one
+    /// faulty region is assumed.
     pub(super) fn exposed(&self, members: NodeSet) -> usize {
         let mut sizes: Vec<usize> = self.split(members).into_iter().map(NodeSet::len).collect();
         sizes.arrange();
         sizes.iter().rev().take((sizes.len().saturating_sub(1) / 3).max(1)).sum()
     }
 
-    /// Where a node is, for an error.
+    /// Describes a node's region for an error message.
     pub(super) fn describe(&self, node: NodeId) -> String {
         self.of(node).map_or("no known region".into(), |region| format!("the region {region}"))
     }

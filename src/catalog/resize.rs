@@ -1,12 +1,12 @@
-//! [`Resize`]: the record of a change of a class's partitions. The class gets new groups, which take over once they have all its keys.
-//! `docs/internals/groups.md#resizing` has the protocol.
+//! [`Resize`]: the catalog's record of a change in a class's number of partitions. The class gets new groups, which take over once they have all its keys. `docs/internals/groups.md#resizing` has the protocol.
 //!
 //! ```text
 //! resize   phase u8 · the first and the end of the old ids, and of the new ones, u32 each · a restore, if the top bit of the phase is set
 //! ```
 //!
-//! Copying ends when a round of changes takes under 100 ms, or after 12 rounds. The pause ends when the commands in flight are answered, or
-//! after 3 s. The old groups stay for 2 s after the switch, so that replies with large values can finish.
+//! Copying ends when a round of changes takes under 100 ms, or after 12 rounds. The pause ends when the
+//! commands in flight are answered, or after 3 s. The old groups stay for 2 s after the switch, so that
+//! replies with large values can finish.
 
 use super::change::ChangeError;
 use super::restore::Restore;
@@ -38,7 +38,6 @@ pub enum Phase {
 /// A resize that has begun and not ended.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Resize {
-    /// How far it has come.
     pub phase: Phase,
     /// The old groups.
     pub from: Range<u32>,
@@ -53,12 +52,12 @@ pub struct Resize {
 pub struct Size {
     /// The number of its groups.
     pub partitions: u32,
-    /// The members of each; `None` if all have the same.
+    /// The number of members of each group, or `None` if all groups have the same members.
     pub replicas: Option<u8>,
 }
 
 impl Resize {
-    /// What messages call it.
+    /// The name of this kind of change, for messages.
     pub fn noun(&self) -> &'static str {
         if self.restore.is_some() { "restore" } else { "resize" }
     }
@@ -108,8 +107,8 @@ impl Catalog {
         self.class_of(GroupId(self.resize()?.from.start))
     }
 
-    /// Whether the keys with its prefix belong to this replica set's class. Group 1 stays when the default class leaves it, because it
-    /// holds the cluster's metadata.
+    /// Whether this replica set currently owns the keys with its prefix. Group 1 may not: it stays when the
+    /// default class leaves it, because it holds the cluster's metadata.
     pub fn is_owner(&self, set: &Class) -> bool {
         match self.resize() {
             Some(resize) if resize.from.contains(&set.first_group.0) => resize.phase != Phase::Switched,
@@ -222,11 +221,11 @@ impl Catalog {
         next.next_group.0 += partitions;
         next.sections_mut().resize =
             Some(Resize { phase: Phase::Copying, from: self.whole(old).ids(), to: new.ids(), restore });
-        // The new groups would not show that the nodes of an old class were named.
+        // The new class could not be recognised as an old class with named nodes, so record them.
         if let Some(named) = self.named_nodes(old).filter(|_| quorate_core::base::level::ATOMICITY <= level) {
             next.name_nodes(&old.name, named);
         }
-        // A class has no field for its policy.
+        // A class has no field for its eviction policy, so its quota entry is copied.
         let cache = self
             .sections()
             .quotas
@@ -246,7 +245,7 @@ impl Catalog {
         }
     }
 
-    /// The present members of a replica set. Those of group 1 are the cluster's nodes.
+    /// The current members of a replica set. Those of group 1 are the cluster's nodes.
     pub fn members_of(&self, set: &Class, nodes: &Membership) -> Configuration {
         if set.first_group != GROUP_ONE {
             return self.placement(set).current.clone();

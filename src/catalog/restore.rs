@@ -1,11 +1,12 @@
-//! [`Restore`]: marks a resize whose new groups get the keys of a backup instead of the present ones. It needs feature level 6.
+//! [`Restore`]: marks a resize whose new groups get the keys of a backup instead of the current ones. It needs feature level 6.
 //!
 //! ```text
 //! restore   sources u32 · key 32 · optional (signature 64 · length u16 · cosignature)
 //! ```
 //!
-//! The new groups are complete before the phase `Paused`, and the old ones freeze in the next. If the operator's command died then, no
-//! node could sign the switch. So the frozen version carries the signature of its successor, and any node can publish that.
+//! The new groups are complete before the phase `Paused`, and the old ones freeze in the next phase. If the
+//! operator's command died then, no node could sign the switch. So the frozen version carries the signature
+//! of its successor, which any node can then publish.
 
 use super::Catalog;
 use super::codec::{put_optional, take_optional};
@@ -17,12 +18,13 @@ use quorate_core::crypto::{HybridSignature, Signature, VerifyingKey};
 use quorate_core::wire::members::{MemberId, Membership, array};
 use std::sync::Arc;
 
-/// What the new groups and the nodes need to know of a restore.
+/// The information about a restore that the new groups and the nodes need.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Restore {
-    /// The partitions that the class has in the backup. Invariant: 1 to [`SLOTS`](super::SLOTS).
+    /// The number of partitions that the class has in the backup. Invariant: 1 to [`SLOTS`](super::SLOTS).
     pub sources: u32,
-    /// Verifies the pieces. It belongs to one run of the command, so neither a node nor another run can add any.
+    /// Verifies the chunks of restored data. It belongs to one run of the command, so neither a node nor
+    /// another run can add any.
     pub key: VerifyingKey,
     /// The operator's signature of the version that follows a frozen one.
     pub switch_signature: Option<HybridSignature>,
@@ -86,7 +88,8 @@ impl Catalog {
         next.check_size()
     }
 
-    /// The version that makes the new groups of a frozen restore serve, with the signature that this one has for it.
+    /// The version in which the new groups of a frozen restore serve, with the signature that this version
+    /// carries for it.
     pub fn switch_of_restore(&self) -> Option<Catalog> {
         let restore = self.restore().filter(|_| self.resize().is_some_and(|it| it.phase == Phase::Frozen))?;
         let signature = restore.switch_signature.clone();
@@ -101,8 +104,9 @@ impl Catalog {
     }
 }
 
-/// An initial replica of an eventual group serves at once, so one that was away would show an empty class. A replica of a later
-/// generation forwards its clients' commands until it has copied the keys.
+/// Marks the `late` hosts as later members. An initial replica of an eventually consistent group serves at
+/// once, so one that was down during the restore would show an empty class. A replica of a later generation
+/// forwards its clients' commands until it has copied the keys.
 fn with_late_members(initial: &Placement, late: NodeSet) -> Placement {
     let mut placement = initial.clone();
     placement.current.epoch = 1;

@@ -1,9 +1,10 @@
-//! [`Rotations`]: the history of the operator key. Each key has signed its successor, so whoever knows one can verify all later ones.
+//! [`Rotations`]: the history of the operator key. Each key has signed its successor, so anyone who trusts one key can verify all later ones.
 //!
-//! A rotation is pending while the groups get the new key. The version that completes it is the first that the new key signs.
+//! A rotation is pending while the groups get the new key. The version that completes it is the first that
+//! the new key signs.
 //!
-//! The classes get the key by an ordinary move. A crash-tolerant group 1 commits its members with the approval of both keys, so nodes trust
-//! them on either side of the revocation.
+//! The classes get the key by an ordinary move. A crash-tolerant group 1 commits its members with the
+//! approval of both keys, so nodes trust them both before and after the revocation.
 
 use super::{Catalog, Class};
 use bytes::BufMut;
@@ -12,7 +13,7 @@ use quorate_core::crypto::sign::OPERATOR;
 use quorate_core::crypto::{ClusterId, HybridSignature, VerifyingKey};
 use quorate_core::wire::members::array;
 
-/// The number of rotations in the life of a cluster.
+/// The maximum number of rotations in the lifetime of a cluster.
 pub const ROTATIONS_MAX: usize = 255;
 
 /// One replacement of the operator key.
@@ -20,7 +21,6 @@ pub const ROTATIONS_MAX: usize = 255;
 pub struct Rotation {
     /// The key that it revokes.
     pub old: VerifyingKey,
-    /// The next key.
     pub new: VerifyingKey,
     /// The old key's signature of [`Rotation::digest`].
     pub signature: HybridSignature,
@@ -31,12 +31,12 @@ pub struct Rotation {
 pub struct Rotations {
     /// Oldest first.
     pub complete: Vec<Rotation>,
-    /// The one that has begun. Its old key is still in force.
+    /// The rotation that has begun. Its old key is still in force.
     pub pending: Option<Rotation>,
 }
 
 impl Rotation {
-    /// What a key signs to name `new` as its successor.
+    /// The digest that a key signs to name `new` as its successor.
     pub fn digest(cluster: ClusterId, new: VerifyingKey) -> Digest {
         Digest(blake3::derive_key("quorate v1 next operator", &[&cluster.0[..], &new.0].concat()))
     }
@@ -72,7 +72,7 @@ impl Rotations {
         out
     }
 
-    /// Reads it from the front of untrusted bytes. No signature is verified.
+    /// Decodes a value from the start of untrusted bytes. No signature is verified.
     pub fn take(bytes: &mut &[u8]) -> Option<Rotations> {
         let [complete, pending] = array(bytes)?;
         let complete: Vec<Rotation> = (0..complete).map(|_| Rotation::take(bytes)).collect::<Option<_>>()?;

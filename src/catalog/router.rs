@@ -39,7 +39,7 @@ impl Router {
         Router { catalog, classes, rows }
     }
 
-    /// The whole classes that own their prefixes, in any state, by rising id.
+    /// The whole classes that own their prefixes, in any state, in ascending order of id.
     pub fn classes(&self) -> &[Class] {
         &self.classes
     }

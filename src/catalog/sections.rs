@@ -1,7 +1,7 @@
 //! [`Sections`]: the optional parts of a catalog. They need feature level 4.
 //!
 //! ```text
-//! sections  (tag u8 · content)... · 0 u8        Tags rise, and an empty section is left out
+//! sections  (tag u8 · content)... · 0 u8        Tags ascend, and an empty section is left out
 //! tag 1     count u8 · operation...
 //! tag 2     count u16 · (first group u32 · version u64 · bytes u56 · eviction u8)...
 //! tag 3     see `Rotations::encode`
@@ -54,7 +54,7 @@ pub struct Sections {
     pub rotations: Rotations,
     /// The resize in progress.
     pub resize: Option<Resize>,
-    /// Each rise in the number of shards, with the first group that it applies to.
+    /// Each increase in the number of shards, with the first group that it applies to.
     pub shards: Vec<(GroupId, u8)>,
     /// Present in a zero-trust cluster.
     pub policy: Option<Box<Policy>>,
@@ -62,12 +62,12 @@ pub struct Sections {
     pub backup: Option<String>,
     /// The prefixes whose keys have passed to another class.
     pub handovers: Handovers,
-    /// The classes whose nodes the operator has named. A restored cluster has it even if it is empty.
+    /// The classes whose nodes the operator has named. A restored cluster has this section even if it is
+    /// empty.
     pub named_nodes: Option<NamedNodes>,
 }
 
 impl Catalog {
-    /// Its optional parts.
     pub fn sections(&self) -> &Sections {
         &self.sections
     }
@@ -77,7 +77,7 @@ impl Catalog {
         next.sections_mut().backup = plan;
         next
     }
-    /// Its optional parts. Fill one only from feature level 4, because older releases cannot read them.
+    /// Fill a section only from feature level 4 on, because older releases cannot read it.
     pub fn sections_mut(&mut self) -> &mut Sections {
         &mut self.sections
     }

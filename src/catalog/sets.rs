@@ -1,5 +1,8 @@
-//! Replica sets. Each entry of [`Catalog::classes`] has one placement, so a class whose partitions lie on different nodes is a run of
-//! entries with one name. Members change per entry. Keys, quotas and transactions belong to the [whole](Catalog::whole).
+//! Replica sets: the parts of a class whose partitions lie on different nodes.
+//!
+//! Each entry of [`Catalog::classes`] has one placement, so such a class is a run of entries with the same
+//! name, and each entry is a *replica set*. Members change per entry. Keys, quotas and transactions belong to
+//! the [whole](Catalog::whole) class.
 
 use super::regions::Regions;
 use super::{Catalog, Class, ClassState, Definition, Placement};
@@ -7,7 +10,8 @@ use quorate_core::base::{GROUP_ONE, GroupId, NodeId, NodeSet};
 use quorate_core::wire::members::MemberId;
 use std::sync::Arc;
 
-/// The partitions of a class with a number of replicas. It is also the limit of transactions and indexes.
+/// The maximum number of partitions of a class that is spread over replica sets. It is also the limit for
+/// transactions and indexes.
 pub(crate) const SETS_MAX: u32 = 256;
 
 fn join(sets: &[Class]) -> Class {
@@ -26,7 +30,7 @@ impl Catalog {
         self.classes.chunk_by(|one, next| self.are_siblings(one, next))
     }
 
-    /// The replica sets of the class that has this one.
+    /// All replica sets of the class that `set` belongs to.
     pub fn sets_of<'a>(&'a self, set: &'a Class) -> &'a [Class] {
         let Ok(at) = self.classes.binary_search_by_key(&set.first_group, |other| other.first_group) else {
             return std::slice::from_ref(set);
@@ -102,7 +106,7 @@ impl Catalog {
     }
 }
 
-/// Whether entries with one name form a class.
+/// Whether these entries with the same name form a valid class.
 pub(super) fn fit_together(sets: &[Class]) -> bool {
     let fits = |one: &Class, next: &Class| {
         (one.ids().end, &one.prefix, one.protocol, one.state)
@@ -111,7 +115,8 @@ pub(super) fn fit_together(sets: &[Class]) -> bool {
     sets.len() == 1 || sets.is_sorted_by(fits) && join(sets).partitions <= SETS_MAX
 }
 
-/// The members of one partition after another: in as many regions as possible, and then on the nodes that have fewest so far.
+/// Yields the members of each partition in turn. They are in as many regions as possible, and then on the
+/// nodes with the fewest partitions so far.
 pub fn spread(nodes: NodeSet, regions: &Regions, replicas: u8) -> impl Iterator<Item = NodeSet> {
     let mut loads = [0_u32; 256];
     std::iter::repeat_with(move || {

@@ -1,15 +1,17 @@
-//! Which shard hosts a group once shards have been added. A group never changes its shard, so only new groups use the new ones.
+//! Maps groups to shards (a node's independent sets of threads) after shards have been added. A group never
+//! changes its shard, so only new groups use the new ones.
 
 use super::{Catalog, shard_of};
 use quorate_core::base::{GROUP_ONE, GroupId, SharedCounter};
 use std::sync::Arc;
 
-/// For each number of shards that a node could use, the first group that is spread over that many, or 0. All clones are the same map.
+/// For each number of shards that a node could use, the first group that is spread over that many, or 0. All
+/// clones share the same map.
 #[derive(Clone, Debug)]
 pub struct ShardMap(Arc<[SharedCounter]>);
 
 impl ShardMap {
-    /// A node with `running` shards, in a cluster that began with `initial`.
+    /// The map of a node with `running` shards, in a cluster that began with `initial`.
     pub fn new(initial: u8, running: u8) -> ShardMap {
         ShardMap(
             (1..=running)
@@ -18,7 +20,8 @@ impl ShardMap {
         )
     }
 
-    /// Returns false, and changes nothing, if the catalog needs more shards than the node runs.
+    /// Updates the map from the catalog. Returns false, and changes nothing, if the catalog needs more shards
+    /// than the node runs.
     pub fn follow(&self, catalog: &Catalog) -> bool {
         let fits = usize::from(catalog.shards(1)) <= self.0.len();
         for (first, count) in catalog.sections().shards.iter().filter(|_| fits) {

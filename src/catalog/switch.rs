@@ -1,9 +1,13 @@
-//! Switching a class to another protocol: the two versions of the catalog, and the ids that keep eras apart. Nothing here does I/O.
+//! Switches a class to another protocol: the two versions of the catalog, and the group ids that keep eras
+//! apart. An *era* is the period in which a class runs one protocol. Nothing here does I/O.
 //!
-//! 1. [`Catalog::begin_switch`] gives the class its new protocol and the next [`Era`]. The nodes then switch each group by themselves.
-//! 2. [`Catalog::end_switch`] forgets the previous protocol, once a quorum of every group has the state of the new era.
+//! 1. [`Catalog::begin_switch`] gives the class its new protocol and the next [`Era`]. The nodes then switch
+//!    each group by themselves.
+//! 2. [`Catalog::end_switch`] forgets the previous protocol, once a quorum of every group has the state of
+//!    the new era.
 //!
-//! A class with fixed members gets other members or keys by a switch to the protocol that it has, as part of a [`Move`](super::moves::Move).
+//! A class with fixed members gets other members or keys by a switch to the protocol that it already has, as
+//! part of a [`Move`](super::moves::Move).
 
 use super::change::{ChangeError, Cluster, check_keys};
 use super::placement::{Configuration, Placement};
@@ -25,7 +29,7 @@ pub const SWITCHABLE: [ProtocolKind; 5] = [
     ProtocolKind::HoneyBadger,
 ];
 
-/// The time in which a class runs one protocol. The default is that of a class which has never switched.
+/// A period in which a class runs one protocol. The default is that of a class which has never switched.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Era {
     /// The number of switches so far.
@@ -36,7 +40,7 @@ pub struct Era {
     pub retired: NodeSet,
     /// See [`Configuration::wide_ids`].
     pub wide_ids: Vec<MemberId>,
-    /// During a switch, the class as it was before. Invariant: that one has no previous class.
+    /// During a switch, the class as it was before. Invariant: that class has no `previous` of its own.
     pub previous: Option<Arc<Class>>,
 }
 
@@ -95,7 +99,7 @@ impl Class {
         self.era.previous.is_some()
     }
 
-    /// The most Byzantine members that either protocol of a switch tolerates.
+    /// The larger number of Byzantine members that the two protocols of a switch tolerate.
     pub fn switch_faulty(&self) -> usize {
         self.era.previous.as_ref().map_or(0, |previous| previous.faulty).max(self.faulty).into()
     }
@@ -109,13 +113,14 @@ impl Class {
         }
     }
 
-    /// The class whose members, [`Class::switch_quorum`] and [`Class::switch_faulty`] decide when this era may begin. If the era has
-    /// other members, that is the previous one, because only its members can reach the seal.
+    /// The class whose members, [`Class::switch_quorum`] and [`Class::switch_faulty`] decide when this era
+    /// may begin. If the era has other members, that is the previous class, because only its members can
+    /// reach the old era's stop slot.
     pub fn switch_deciders(&self) -> &Class {
         self.era.previous.as_deref().filter(|previous| previous.protocol == self.protocol).unwrap_or(self)
     }
 
-    /// Whether this class can be what `earlier` has become by switches.
+    /// Whether this class can have resulted from `earlier` by switches.
     pub(super) fn has_switched_from(&self, earlier: &Class) -> bool {
         let identity = |class: &Class| (class.name.clone(), class.prefix.clone(), class.ids(), class.level);
         let has_ended = || *self == Class { state: self.state, ..earlier.settled() };
@@ -126,7 +131,7 @@ impl Class {
         Class { era: Era { previous: None, ..self.era.clone() }, ..self.clone() }
     }
 
-    /// Refuses what no switch of this class to `protocol` could get past.
+    /// Checks the preconditions for switching this class to `protocol`.
     fn check_switch(&self, protocol: ProtocolKind, placement: &Placement) -> Result<(), SwitchError> {
         let (name, current) = (self.name.clone(), &placement.current);
         let is_pinned = self.locality.leader_region.is_some();
@@ -220,8 +225,9 @@ impl Catalog {
         if CATALOG_BYTES_MAX < bytes { Err(ChangeError::TooLarge(bytes).into()) } else { Ok(Some(next)) }
     }
 
-    /// The next version, unsigned, in which the switch of `class` has ended. A replica that is still in the previous era then gives up
-    /// its log, so publish it only when [`Class::switch_quorum`] members of every group have the state of the new era.
+    /// The next version, unsigned, in which the switch of `class` has ended. A replica that is still in the
+    /// previous era then discards its log, so publish it only when [`Class::switch_quorum`] members of every
+    /// group have the state of the new era.
     pub fn end_switch(&self, class: &Class) -> Catalog {
         match self.placement(class).target.clone() {
             Some(target) => self.end_moves(&[(class.first_group, target)]),

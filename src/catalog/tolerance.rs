@@ -9,9 +9,7 @@ use quorate_core::wire::members::Membership;
 /// The redundancy of one class.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Tolerance {
-    /// The name of the class.
     pub class: String,
-    /// Its protocol.
     pub protocol: ProtocolKind,
     /// The number of its voters, including a witness.
     pub voters: usize,
@@ -19,7 +17,8 @@ pub struct Tolerance {
     pub reachable: usize,
     /// How many more may fail. `None` without a quorum.
     pub may_fail: Option<usize>,
-    /// What its fault model allows on all voters of the cluster, or of the regions that it is confined to.
+    /// The failures that its fault model could tolerate on all voters of the cluster, or of the regions that
+    /// it is confined to.
     pub suggested: usize,
 }
 
@@ -31,8 +30,8 @@ impl Tolerance {
 }
 
 impl Catalog {
-    /// The tolerance of each active class while the nodes in `up` run. `nodes` are the members of group 1. A class whose groups
-    /// differ, as during a move, has that of the weakest.
+    /// The tolerance of each active class while the nodes in `up` run. `nodes` are the members of group 1. If
+    /// a class's groups differ, as during a move, the weakest counts.
     pub fn tolerances(&self, nodes: &Membership, up: NodeSet) -> Vec<Tolerance> {
         let first =
             Configuration { members: nodes.voters(), faulty: nodes.faulty, ..Configuration::default() };
@@ -82,7 +81,7 @@ impl Catalog {
 }
 
 impl Configuration {
-    /// The number of voters that a write needs, unless the class counts regions.
+    /// The number of voters that a write needs, unless the class's quorums consist of regions.
     pub fn quorum(&self, class: &Class) -> usize {
         class.protocol.capabilities().quorum(self.voters().len(), self.faulty)
     }

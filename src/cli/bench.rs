@@ -1,9 +1,9 @@
-//! `quorate bench`: load a cluster or any server that speaks RESP, and say what came out.
+//! `quorate bench`: puts load on a cluster or any RESP server, and reports the result.
 
 use super::client;
 use super::exit::{Exit, Failure};
 use super::output::{Output, put};
-use super::verify::{Book, CheckResult};
+use super::verify::{CheckResult, HistoryFile};
 use quorate_bench::LoadError;
 use quorate_bench::cli::{self, BenchArgs, LimitNodeArgs};
 use quorate_bench::generator::Measured;
@@ -11,7 +11,6 @@ use quorate_bench::report::{AttackReport, Report};
 use quorate_bench::run::Outcome;
 use std::path::Path;
 
-/// Runs the command.
 pub fn run(args: &BenchArgs, output: Output) -> Result<(), Failure> {
     quorate_runtime::io::process::share_memory();
     let outcome = load(args, output);
@@ -29,12 +28,13 @@ fn load(args: &BenchArgs, output: Output) -> Result<(), Failure> {
     }
     match args.of_each_attack() {
         None => run_one(args, output),
-        Some(each) => endure(&each, output),
+        Some(each) => run_attacks(&each, output),
     }
 }
 
-/// One cluster an attack. People see each row of their table as soon as it is known, for all of them take long.
-fn endure(each: &[BenchArgs], output: Output) -> Result<(), Failure> {
+/// Runs each attack on a new cluster. Text output prints each row as soon as it is known, because the whole
+/// series takes long.
+fn run_attacks(each: &[BenchArgs], output: Output) -> Result<(), Failure> {
     let (mut all, mut failures) = (Vec::new(), Vec::new());
     for args in each {
         match measure(args, None) {
@@ -51,7 +51,7 @@ fn endure(each: &[BenchArgs], output: Output) -> Result<(), Failure> {
                     all.push(endured);
                 }
             }
-            // The next ones would fail as well. What was found out before is told all the same.
+            // The remaining runs would fail too. The results so far are still printed.
             Err(failure) => {
                 failures.push(failure);
                 break;
@@ -81,19 +81,19 @@ fn run_one(args: &BenchArgs, output: Output) -> Result<(), Failure> {
     most_severe(most_succeeded(&outcome.measured).err().into_iter().chain(verdict).chain(missed))
 }
 
-/// One run, and with `--verify` what its history says, which goes to `results`.
+/// Runs one bench. With `--verify` it also checks the history, which is saved in `results`.
 fn measure(args: &BenchArgs, results: Option<&Path>) -> Result<(Outcome, Option<CheckResult>), Failure> {
     if !args.verify {
         return Ok((cli::run(args, None, client::beside)?, None));
     }
-    let mut book = Book::open(results)?;
-    let mut outcome = cli::run(args, Some(&mut book), client::beside)?;
-    let checked = book.check()?;
+    let mut history_file = HistoryFile::open(results)?;
+    let mut outcome = cli::run(args, Some(&mut history_file), client::beside)?;
+    let checked = history_file.check()?;
     outcome.report.verified = Some(checked.verified.clone());
     Ok((outcome, Some(checked)))
 }
 
-/// A run in which most commands fail does not measure the server's performance.
+/// Fails if most commands failed, because such a run does not measure the server's performance.
 fn most_succeeded(measured: &Measured) -> Result<(), Failure> {
     let failed = measured.errors + measured.indeterminate;
     if 0 < measured.ok && failed <= measured.succeeded {
@@ -110,7 +110,7 @@ fn most_succeeded(measured: &Measured) -> Result<(), Failure> {
     Err(Failure::new(Exit::ServerError, format!("{what}; {why}")))
 }
 
-/// A violation matters most, and an undecided check least.
+/// Returns the most severe failure. A violation ranks highest, and an undecided check lowest.
 fn most_severe(failures: impl IntoIterator<Item = Failure>) -> Result<(), Failure> {
     let weight = |failure: &Failure| match failure.exit {
         Exit::CheckFailed => 0,
@@ -120,7 +120,7 @@ fn most_severe(failures: impl IntoIterator<Item = Failure>) -> Result<(), Failur
     failures.into_iter().min_by_key(weight).map_or(Ok(()), Err)
 }
 
-/// Runs one process of the bare machine, which `bench --limit` starts.
+/// Runs one process of the hardware baseline, which `bench --limit` starts.
 pub fn run_limit_node(args: &LimitNodeArgs) -> Result<(), Failure> {
     Ok(cli::run_limit_node(args)?)
 }

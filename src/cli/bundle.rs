@@ -12,7 +12,7 @@ use std::path::{Component, Path, PathBuf};
 pub(crate) const DIRECTORY: &str = "bundles";
 /// The configuration in the operator's bundle.
 pub(crate) const CLUSTER: &str = "cluster.toml";
-/// Of a bundle that is read, this much stays in memory.
+/// How much of a bundle is kept in memory while it is read.
 const MEMORY_BYTES_MAX: u64 = 16 << 20;
 /// The configuration is always read into memory.
 const CONFIG_BYTES_MAX: u64 = 16 << 20;
@@ -68,7 +68,8 @@ pub(crate) fn is_config(path: &Path) -> bool {
     path.extension().is_some_and(|it| it == "toml") && path.components().count() == 1
 }
 
-/// What does not fit in memory goes to synced files in the directory `spool`, which the caller removes.
+/// Reads a bundle. Entries that do not fit in memory go to synced files in the directory `spool`, which the
+/// caller removes.
 pub(crate) fn read(path: &Path, spool: &Path) -> Result<Vec<Entry>, Failure> {
     let source: Box<dyn Read> = match path == Path::new("-") {
         true => Box::new(io::stdin()),
@@ -133,8 +134,8 @@ fn gather(dir: &Path, path: &Path, entries: &mut Vec<Entry>) -> Result<(), Failu
     inner.iter().try_for_each(|path| gather(dir, path, entries))
 }
 
-/// The files that the settings of a configuration name, but for those in `omitted`. The configuration comes last, so that a bundle that
-/// is cut off has none.
+/// Collects the files that a configuration's settings name, except for the settings in `omitted`. The
+/// configuration comes last, so that a truncated bundle has none.
 fn named_by(config: &Path, omitted: &[&str], further: &[PathBuf]) -> Result<Vec<Entry>, Failure> {
     let (dir, layers, mut entries) =
         (quorate_runtime::fs::parent(config), Layers::from_file(config)?, Vec::new());
@@ -165,7 +166,7 @@ pub(crate) fn of_node(node: &NodeLayout) -> Result<PathBuf, Failure> {
     )
 }
 
-/// It has no key of a node.
+/// Writes the operator's bundle, which contains no node's key.
 pub(crate) fn of_operator(
     first: &NodeLayout,
     keys: impl Iterator<Item = PathBuf>,
@@ -180,13 +181,13 @@ pub(crate) fn of_operator(
     save(&first.config, Path::new("operator"), &entries)
 }
 
-/// The line that brings a node's bundle to its host.
+/// Returns the shell command that installs a node's bundle on its host.
 pub(crate) fn command(node: &NodeLayout, bundle: &Path) -> String {
     let host = node.peer.rsplit_once(':').map_or("", |(host, _)| host.trim_matches(['[', ']']));
     format!("  ssh {host} sudo quorate install - < {}\n", quoted(bundle))
 }
 
-/// A path as one word of a shell.
+/// Quotes a path as one shell word.
 pub(crate) fn quoted(path: &Path) -> String {
     let text = path.display().to_string();
     if text.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it)) {

@@ -1,5 +1,6 @@
-//! How the members of a PBFT group came about, as its nodes or a file show it. Each charter is checked against the members before,
-//! beginning with those that a configuration lists, so a node that lies can only keep some of it back.
+//! Reads and exports the epoch certificate chain, which proves a PBFT group's membership history. Each
+//! certificate is verified against the previous members, starting with those in the configuration. A
+//! Byzantine node can therefore only withhold part of the chain.
 
 use super::exit::{Exit, Failure};
 use super::output::Output;
@@ -23,7 +24,7 @@ pub struct CharterArgs {
     to: PathBuf,
 }
 
-/// What a file says, as `believe` reads it; without one it is known only who was there from the first.
+/// Reads a chain from a file with `believe`. Without a file, the chain has only the initial members.
 pub fn read(
     config: &Resolved,
     path: Option<&Path>,
@@ -39,12 +40,13 @@ pub fn read(
     })
 }
 
-/// What nodes can show, those asked who turn out to be members too.
+/// Fetches the chain from these nodes, and from any further members that it reveals.
 pub fn shown(config: &Resolved, nodes: &[String]) -> CertificateChain {
     block_on(signed::chain(config, nodes))
 }
 
-/// Writes it for a native client that begins when the first members are gone, or for whoever judges proofs without asking nodes.
+/// Writes the chain to a file. It serves a native client that starts after the initial members are gone, and
+/// the offline verification of evidence.
 pub fn write(
     args: &CharterArgs,
     nodes: &[String],

@@ -1,4 +1,4 @@
-//! `quorate check`: does what was recorded hold?
+//! `quorate check`: checks whether a recorded history is linearizable.
 
 use super::exit::{Exit, Failure};
 use super::output::{Output, columns, progress_bar};
@@ -49,7 +49,7 @@ pub struct HistoryArgs {
     html: Option<PathBuf>,
 }
 
-/// Characters of an operation that are shown.
+/// The maximum number of characters shown of an operation.
 const SHOWN_MAX: usize = 200;
 
 /// Parses a timeout between 1 s and 7 days, and returns it in seconds.
@@ -58,14 +58,13 @@ fn parse_timeout(text: &str) -> Result<u64, String> {
     (1..=7 * 86_400).contains(&seconds).then_some(seconds).ok_or_else(|| "it must be from 1s to 7d".into())
 }
 
-/// In MiB, which is also the unit of a bare number.
+/// Parses a memory size into MiB, which is also the unit of a bare number.
 fn parse_memory(text: &str) -> Result<u64, String> {
     let mib = units::integer(text).or_else(|_| units::size(text).map(|bytes| bytes >> 20));
     let mib = mib.map_err(|why| why.to_string())?;
     (16..=1 << 20).contains(&mib).then_some(mib).ok_or_else(|| "it must be from 16MiB to 1TiB".into())
 }
 
-/// Runs the command.
 pub fn run(command: &CheckCommand, output: Output) -> Result<(), Failure> {
     match command {
         CheckCommand::History(args) => check_history(args, output),
@@ -139,7 +138,7 @@ pub(super) fn read_at_most(
     })
 }
 
-/// The limits of the check: the time, the memory; and the bar that shows how it goes.
+/// The time and memory limits of a check, and its progress bar.
 pub struct Watch {
     until: Instant,
     memory: usize,
@@ -148,7 +147,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Ends `within` after `started`; the search may keep that many megabytes.
+    /// Creates limits that expire `within` after `started`, and allow the search `megabytes` of memory.
     pub fn new(within: Duration, megabytes: u64, operations: usize, started: Instant) -> Watch {
         let template = "checking {wide_bar} {pos}/{len} operations  {msg}";
         Watch {
@@ -159,7 +158,7 @@ impl Watch {
         }
     }
 
-    /// Takes the bar away.
+    /// Removes the progress bar.
     pub fn finish(self) {
         self.bar.finish_and_clear();
     }
@@ -196,7 +195,7 @@ fn to_text(history: &History, format: Format, report: &Report, seconds: f64) -> 
     text
 }
 
-/// The first few parts that contradict themselves, for people.
+/// Formats the first few counterexamples as text.
 pub fn counterexamples_text(history: &History, report: &Report) -> String {
     let mut text: String =
         report.offences.iter().map(|offence| counterexample_text(history, offence)).collect();

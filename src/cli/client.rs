@@ -1,4 +1,4 @@
-//! `quorate client`: a native client of a PBFT group, for Redis clients beside it.
+//! `quorate client`: runs a native client of a PBFT group, as a local proxy for Redis clients.
 
 use super::exit::{Exit, Failure};
 use super::output::Output;
@@ -43,7 +43,6 @@ pub struct ClientArgs {
     stop_with_stdin: bool,
 }
 
-/// Runs the command.
 pub fn run(args: &ClientArgs, output: Output) -> Result<(), Failure> {
     let (layers, mut config) = (args.settings.layers()?, args.settings.resolve()?);
     if args.tls && config.tls.is_none() {
@@ -74,8 +73,9 @@ pub fn run(args: &ClientArgs, output: Output) -> Result<(), Failure> {
     })
 }
 
-/// The time, unless the clock has been set back since the last life, of which a file beside the key tells. Where none can be written the clock
-/// has to do.
+/// Returns a new incarnation number. It is the wall-clock time, unless the clock was set back since the last
+/// start, whose number is kept in a file beside the key. If that file cannot be written, only the clock is
+/// used.
 fn next_incarnation(key_file: &Path) -> u64 {
     let file = key_file.with_extension("life");
     let last = std::fs::read_to_string(&file).ok().and_then(|text| text.trim().parse::<u64>().ok());
@@ -91,7 +91,7 @@ pub(super) fn read_key(path: &Path) -> Result<SecretKey, Failure> {
     })
 }
 
-/// The driver of a load that is this native client.
+/// Creates a driver through which a bench acts as this native client.
 pub(super) fn beside(client: &NativeClient) -> Result<Box<dyn Driver>, LoadError> {
     let begin = || -> Result<Box<dyn Driver>, Failure> {
         let config = Settings::of(&client.config, &client.set).resolve()?;
@@ -104,7 +104,7 @@ pub(super) fn beside(client: &NativeClient) -> Result<Box<dyn Driver>, LoadError
 }
 
 impl ClientArgs {
-    /// Whether whoever reads standard error wants JSON.
+    /// Whether log lines on standard error are JSON.
     pub fn logs_json(&self) -> bool {
         self.settings.logs_json()
     }
@@ -116,7 +116,7 @@ mod tests {
     use quorate_runtime::io::scratch::Scratch;
 
     #[test]
-    fn a_life_is_later_than_the_last_whatever_the_clock_says() {
+    fn the_incarnation_rises_even_if_the_clock_is_set_back() {
         let scratch = Scratch::new("life");
         let key_file = scratch.path().join("client-64.key");
         let now = wall().0;

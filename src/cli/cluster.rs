@@ -1,4 +1,5 @@
-//! The node processes of `demo`, by node id. They log to our standard error, and stop when we end.
+//! Manages the node processes of `demo`, by node id. They log to the parent's standard error, and stop when
+//! it exits.
 
 use super::exit::{Exit, Failure};
 use super::init::Layout;
@@ -75,12 +76,12 @@ impl Children {
     pub fn len(&self) -> usize {
         self.nodes.len()
     }
-    /// Whether none is left.
+    /// Whether no process is left.
     pub fn is_empty(&self) -> bool {
         self.nodes.is_empty()
     }
 
-    /// Ends all of them in order, one after another, and tells how each ended.
+    /// Stops the nodes gracefully, one after another, and returns their exit statuses.
     pub fn stop(mut self) -> Vec<(NodeId, ExitStatus)> {
         self.resume();
         self.nodes.drain(..).filter_map(|(id, child)| Some((id, child.stop().ok()?))).collect()
@@ -136,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_child_that_dies_is_told_apart_from_one_that_never_got_ready() {
+    fn a_child_that_dies_is_distinguished_from_one_that_never_got_ready() {
         let scratch = Scratch::new("children-die");
         let (program, layout) =
             cluster(&scratch, "case $3 in *2.toml) exit 6;; esac; echo ready; cat >/dev/null");

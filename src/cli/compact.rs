@@ -76,11 +76,11 @@ struct Run<'a> {
     token: &'a Token,
     deadline: Instant,
     output: Output,
-    /// All that any node has listed, because one may join meanwhile.
+    /// Every member that any node has listed, because one may join meanwhile.
     members: BTreeSet<u32>,
     /// The nodes that still take part, by address, each with its state when the present step began.
     nodes: BTreeMap<String, State>,
-    /// Why the others do not.
+    /// Why the other nodes do not take part.
     failures: Vec<String>,
 }
 
@@ -90,7 +90,7 @@ impl Run<'_> {
         self.members.iter().copied().filter(|id| self.nodes.values().all(|state| state.node != *id)).collect()
     }
 
-    /// Without `query` it only reads.
+    /// Queries these nodes. With `query` it starts a compaction, and without it only reads their states.
     fn ask(
         &mut self,
         addresses: Vec<String>,
@@ -116,8 +116,9 @@ impl Run<'_> {
         Ok(states)
     }
 
-    /// Polls until no node `lacks` anything, and returns their last states. Those that still do at the deadline leave. With `None` the
-    /// first member has just left, and the others might wait for it forever.
+    /// Polls until `lacks` reports nothing for any node, and returns their last states. Nodes that are still
+    /// behind at the deadline drop out. Returns `None` when the first member drops out, because the others
+    /// might wait for it forever.
     fn wait(
         &mut self,
         lacks: impl Fn(&State, &State) -> Option<String>,
@@ -175,7 +176,8 @@ impl Run<'_> {
     }
 }
 
-/// A deletion that has yet to reach a replica would come after its purge.
+/// Describes the writes that a node has yet to replicate. A deletion that reached a replica later would come
+/// after its purge.
 fn unshared(first: &State, now: &State) -> Option<String> {
     if now.queue.oldest < first.queue.next {
         return Some("waits for the queued writes in its file deferred.log to run".into());

@@ -36,7 +36,6 @@ pub enum ConfigCommand {
     Show(Settings),
 }
 
-/// Runs the command.
 pub fn run(command: &ConfigCommand, output: Output) -> Result<(), Failure> {
     match command {
         ConfigCommand::Check(settings) => check(settings, output),

@@ -1,4 +1,4 @@
-//! `quorate ctl`: asks running nodes over their service planes.
+//! `quorate ctl`: queries and controls running nodes through their admin endpoints.
 
 use super::activity::{Sample, Sampler};
 use super::audit::{self, AuditAsk, EventsArgs};
@@ -177,7 +177,6 @@ impl From<ClientError> for Failure {
     }
 }
 
-/// Runs the command.
 pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
     let nodes = Nodes::of(args)?;
     let token = || nodes.token(args.connect.token_file.as_ref());
@@ -247,10 +246,10 @@ pub fn run(args: &CtlArgs, output: Output) -> Result<(), Failure> {
     }
 }
 
-/// The service planes that are known.
+/// The known admin endpoints.
 struct Nodes {
     addresses: Vec<String>,
-    /// As the configuration names it.
+    /// The token file that the configuration names.
     token_file: Option<PathBuf>,
     config: Option<Resolved>,
     group: Option<ChosenGroup>,
@@ -317,7 +316,7 @@ impl Nodes {
         }
     }
 
-    /// Who is in the group, as most of those say who answer; the first of them shows its links.
+    /// Prints the membership that most of the answering nodes report, with the links of the first such node.
     fn members(&self, output: Output) -> Result<(), Failure> {
         let (mut reports, mut failed) = (Vec::new(), Vec::new());
         for address in &self.addresses {
@@ -412,12 +411,12 @@ fn admin_endpoints(typed: &[String]) -> Result<Vec<String>, Failure> {
     Ok(found)
 }
 
-/// What a node tells of its group.
+/// A node's report of its group's membership.
 struct NodeReport {
     address: String,
     facts: Facts,
     answer: Value,
-    /// The answer without what is the node's own.
+    /// The answer without the node-specific fields.
     group: Value,
 }
 
@@ -465,8 +464,8 @@ impl NodeReport {
     }
 }
 
-/// Whom to ask where only a configuration says so. It lists with whom the group began; who has come since is known by what follows from
-/// that, as long as one of those is there whom it names.
+/// Returns the admin endpoints of the current members, given only a configuration. It lists the initial
+/// members, and later ones are discovered through them as long as one of them still runs.
 pub(crate) fn present(config: &Resolved) -> Vec<String> {
     let named = config.cluster.members.iter().chain(&config.cluster.joined);
     let named: Vec<String> = named.filter_map(|member| member.admin.clone()).collect();
@@ -484,7 +483,7 @@ pub(crate) fn present(config: &Resolved) -> Vec<String> {
     if now.is_empty() { named } else { now }
 }
 
-/// Whom a majority of the nodes asked takes for the leader.
+/// Returns the leader that a majority of the queried nodes names.
 fn agreed(answers: &[Answered]) -> Option<u8> {
     let named: Vec<u8> = answers.iter().filter_map(|(_, a)| a.as_ref().ok()?.leader).collect();
     let votes = |leader: u8| named.iter().filter(|n| **n == leader).count();
@@ -662,7 +661,7 @@ fn table(answers: &[Answered]) -> String {
     text
 }
 
-/// The term; of a pbft group whose members have changed, epoch and view.
+/// Formats the term, or the epoch and view for a PBFT group whose members have changed.
 fn epoch_term(facts: &Facts) -> String {
     match facts.epoch {
         0 => facts.term.to_string(),
@@ -815,7 +814,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_is_whom_a_majority_of_those_asked_names() {
+    fn the_leader_is_the_node_that_a_majority_names() {
         assert_eq!(agreed(&[answer(1, Some(2)), answer(2, Some(2)), silent()]), Some(2));
         assert_eq!(agreed(&[answer(1, Some(2)), silent(), silent()]), None);
         assert_eq!(agreed(&[answer(1, Some(1)), answer(2, Some(2))]), None);
@@ -857,13 +856,13 @@ mod tests {
     }
 
     #[test]
-    fn an_epoch_is_told_apart_from_its_views() {
+    fn the_epoch_is_shown_separately_from_the_view() {
         let facts = |epoch, term| Facts { epoch, term, ..Facts::default() };
         assert_eq!([epoch_term(&facts(3, 2)), epoch_term(&facts(0, 7))], ["3.2", "7"]);
     }
 
     #[test]
-    fn nobody_there_and_nobody_leading_are_told_apart() {
+    fn no_connection_is_distinguished_from_no_leader() {
         assert_eq!(no_leader(&[silent(), silent()]).exit, Exit::NoConnection);
         let foreign = ("h:1".into(), Err(ClientError::Foreign { address: "h:1".into(), why: "RESP".into() }));
         assert!(no_leader(&[silent(), foreign]).message.contains("not its client or peer port"));

@@ -1,4 +1,4 @@
-//! `quorate demo`: a whole cluster on this machine, to be tried and thrown away.
+//! `quorate demo`: runs a throwaway cluster on this machine.
 
 mod chaos;
 
@@ -58,10 +58,9 @@ pub struct DemoArgs {
     security: Security,
 }
 
-/// How often it looks whether it should end.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+/// The interval between checks for a stop signal.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Runs the command.
 pub fn run(args: &DemoArgs, output: Output) -> Result<(), Failure> {
     let stop = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {
@@ -153,7 +152,7 @@ fn layout(args: &DemoArgs, dir: PathBuf) -> Result<Layout, Failure> {
     }
 }
 
-/// A cluster stays what it was made as: what was typed and differs is refused, not left out.
+/// Checks that the flags match the existing cluster. A flag that differs is refused, not ignored.
 fn same(args: &DemoArgs, found: Layout) -> Result<Layout, Failure> {
     let first = &found.nodes[0];
     let config = found.first_config()?;
@@ -203,7 +202,8 @@ fn same(args: &DemoArgs, found: Layout) -> Result<Layout, Failure> {
     Ok(found)
 }
 
-/// The members may have changed since the cluster was made. Those that have stayed know it.
+/// Fails if the members have changed since the cluster was created. The remaining members know of such a
+/// change.
 fn refuse_changed(layout: &Layout, config: &Resolved) -> Result<(), Failure> {
     let admins: Vec<String> = layout.nodes.iter().map(|node| node.admin.clone()).collect();
     let now = match quorate_replica::identity::members::has_learners(config) {
@@ -222,7 +222,7 @@ fn refuse_changed(layout: &Layout, config: &Resolved) -> Result<(), Failure> {
     Err(Failure::usage(message))
 }
 
-/// Waits for a signal, telling of each node that dies meanwhile; returns how many did.
+/// Waits for a signal, and reports each node that dies meanwhile. Returns how many died.
 fn watch(
     children: &mut Children,
     mut chaos: Option<Chaos>,
@@ -232,7 +232,7 @@ fn watch(
     let mut died = 0;
     while !stop.load(Ordering::Relaxed) && !children.is_empty() {
         chaos.iter_mut().try_for_each(|chaos| chaos.tick(children, output))?;
-        if let Some((id, status)) = children.ended(LOOK_EVERY) {
+        if let Some((id, status)) = children.ended(POLL_INTERVAL) {
             died += 1;
             let text = format!(
                 "node {id} died ({status}); {} left, and demo does not restart nodes",

@@ -42,7 +42,6 @@ pub(super) struct EvalArgs {
     seed: u64,
 }
 
-/// Runs the command.
 pub(super) fn run(command: &DetectCommand, output: Output) -> Result<(), Failure> {
     match command {
         DetectCommand::Eval(args) => evaluate(args, output),

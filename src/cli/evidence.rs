@@ -1,5 +1,6 @@
-//! `quorate ctl evidence`: proof that replicas lie, as nodes keep it or as it lies in files, judged here with the keys of the members of
-//! its time: those that a configuration lists, and those that follow from them by what nodes, or a file, show.
+//! `quorate ctl evidence`: lists and verifies proofs that replicas are Byzantine, taken from nodes or from
+//! files. Each proof is verified with the keys of its epoch. These come from the configuration's initial
+//! members and the epoch certificate chain, which nodes or a file provide.
 
 use super::chosen_group::ChosenGroup;
 use super::exit::{Exit, Failure};
@@ -37,20 +38,20 @@ pub struct EvidenceArgs {
 }
 
 impl EvidenceArgs {
-    /// Whether nodes need not be named.
+    /// Whether the proofs come from files, so that no nodes are needed.
     pub fn is_offline(&self) -> bool {
         !self.from.is_empty()
     }
 }
 
-/// One proof, and who has it.
-struct Exhibit {
+/// One proof, and the nodes or files that hold it.
+struct CollectedProof {
     proof: Bytes,
     seen_by: Vec<String>,
     verdict: Option<Verdict>,
 }
 
-/// The same, for the chosen groups only.
+/// Runs the command, for the `chosen` groups or for all.
 pub(super) fn run(
     args: &EvidenceArgs,
     nodes: &[String],
@@ -80,16 +81,16 @@ pub(super) fn run(
             group => verify_in(catalog(), group, config, proof),
         })
     };
-    let exhibits: Vec<Exhibit> = all
+    let collected_proofs: Vec<CollectedProof> = all
         .into_iter()
-        .map(|(proof, seen_by)| Exhibit { verdict: verify_proof(&proof), proof, seen_by })
+        .map(|(proof, seen_by)| CollectedProof { verdict: verify_proof(&proof), proof, seen_by })
         .collect();
     output.print(
-        || format!("{}\n{}", table(&exhibits).trim_end(), failed.join("\n")),
-        || json!({ "evidence": exhibits.iter().map(as_json).collect::<Vec<_>>(), "failed": failed }),
+        || format!("{}\n{}", table(&collected_proofs).trim_end(), failed.join("\n")),
+        || json!({ "evidence": collected_proofs.iter().map(as_json).collect::<Vec<_>>(), "failed": failed }),
     );
     match chain.filter(|_| args.verify) {
-        Some(chain) => sum_up(&exhibits, chain.latest().epoch),
+        Some(chain) => overall_result(&collected_proofs, chain.latest().epoch),
         None => Ok(()),
     }
 }
@@ -138,7 +139,7 @@ fn verify_in(catalog: &Catalog, group: GroupId, config: &Resolved, proof: &[u8])
     }
 }
 
-/// How the members came about.
+/// Loads the epoch certificate chain from the nodes or from `--charter`.
 fn load_chain(args: &EvidenceArgs, config: &Resolved, nodes: &[String]) -> Result<CertificateChain, Failure> {
     match &args.charter {
         None if !args.is_offline() => Ok(certificate_chain::shown(config, nodes)),
@@ -146,17 +147,18 @@ fn load_chain(args: &EvidenceArgs, config: &Resolved, nodes: &[String]) -> Resul
     }
 }
 
-/// What came of judging them all; `known` is the last epoch whose members are.
-fn sum_up(exhibits: &[Exhibit], known: u64) -> Result<(), Failure> {
-    let all = exhibits.len();
-    let false_ones = exhibits.iter().filter(|one| matches!(one.verdict, Some(Verdict::Fails(_)))).count();
-    if 0 < false_ones {
+/// Turns the verdicts into the command's result. `known` is the last epoch whose members are known.
+fn overall_result(collected_proofs: &[CollectedProof], known: u64) -> Result<(), Failure> {
+    let all = collected_proofs.len();
+    let invalid_count =
+        collected_proofs.iter().filter(|one| matches!(one.verdict, Some(Verdict::Fails(_)))).count();
+    if 0 < invalid_count {
         let message = format!(
-            "{false_ones} of {all} proofs are invalid for the keys of their epoch (keys are known up to epoch {known})"
+            "{invalid_count} of {all} proofs are invalid for the keys of their epoch (keys are known up to epoch {known})"
         );
         return Err(Failure::new(Exit::CheckFailed, message));
     }
-    let unknown = exhibits.iter().filter(|one| one.verdict == Some(Verdict::Unknown));
+    let unknown = collected_proofs.iter().filter(|one| one.verdict == Some(Verdict::Unknown));
     if let Some(group) = unknown.clone().map(|one| group_of(&one.proof)).find(|group| *group != GROUP_ONE) {
         let message = format!(
             "the proofs of group {} cannot be verified: it is neither in the configuration nor in a signed catalog of the queried nodes; \
@@ -174,7 +176,8 @@ fn sum_up(exhibits: &[Exhibit], known: u64) -> Result<(), Failure> {
         );
         return Err(Failure::new(Exit::Unknown, message));
     }
-    let unsigned = exhibits.iter().filter(|one| matches!(one.verdict, Some(Verdict::Unsigned(_)))).count();
+    let unsigned =
+        collected_proofs.iter().filter(|one| matches!(one.verdict, Some(Verdict::Unsigned(_)))).count();
     if 0 < unsigned {
         let message = format!(
             "{unsigned} of {all} reports hold a share that is invalid, but shares are not signed, so they do not prove who sent it; \
@@ -198,12 +201,13 @@ fn read(path: &Path, all: &mut BTreeMap<Bytes, Vec<String>>) -> Result<(), Failu
     Ok(())
 }
 
-/// Asks all nodes; one that answers is enough. Gives back why others told nothing.
+/// Collects the proofs of all nodes, of which one must answer. Returns the errors of the others.
 fn ask(nodes: &[String], all: &mut BTreeMap<Bytes, Vec<String>>) -> Result<Vec<String>, Failure> {
     let mut failed = Vec::new();
     for address in nodes {
-        match kept_at(address) {
-            // Not by the number that it claims: who keeps false proof is not to be taken for another.
+        match fetch_proofs(address) {
+            // Name the holder by its address, not by the id that it claims, so that a node with forged proofs
+            // cannot pose as another.
             Ok(proofs) => {
                 proofs.into_iter().for_each(|one| all.entry(one).or_default().push(address.clone()))
             }
@@ -216,7 +220,7 @@ fn ask(nodes: &[String], all: &mut BTreeMap<Bytes, Vec<String>>) -> Result<Vec<S
     }
 }
 
-fn kept_at(address: &str) -> Result<Vec<Bytes>, ClientError> {
+fn fetch_proofs(address: &str) -> Result<Vec<Bytes>, ClientError> {
     let reply = Client::new(address, HTTP_TIMEOUT, None).get("/evidence")?;
     let answer: Value = serde_json::from_str(&reply.body).unwrap_or_default();
     let proof = |one: &Value| one["proof"].as_str().and_then(from_hex).map(Bytes::from);
@@ -225,8 +229,8 @@ fn kept_at(address: &str) -> Result<Vec<Bytes>, ClientError> {
     proofs.ok_or_else(|| ClientError::Foreign { address: address.to_string(), why })
 }
 
-fn verdict(exhibit: &Exhibit) -> String {
-    match exhibit.verdict {
+fn verdict(collected: &CollectedProof) -> String {
+    match collected.verdict {
         Some(Verdict::Valid(0)) => "valid".into(),
         Some(Verdict::Valid(epoch)) => format!("valid in epoch {epoch}"),
         Some(Verdict::Fails(epoch)) => format!("invalid for the keys of epoch {epoch}"),
@@ -236,33 +240,33 @@ fn verdict(exhibit: &Exhibit) -> String {
     }
 }
 
-/// Who is accused, of what kind, in what words.
-fn claim(exhibit: &Exhibit) -> (String, &'static str, String) {
-    match registry::read_evidence(&exhibit.proof) {
+/// Returns the accused node, the kind of violation and its description.
+fn claim(collected: &CollectedProof) -> (String, &'static str, String) {
+    match registry::read_evidence(&collected.proof) {
         Some(claim) => (claim.accused.to_string(), claim.kind, claim.description),
         None => ("?".into(), "?", "cannot be decoded".into()),
     }
 }
 
-fn table(exhibits: &[Exhibit]) -> String {
-    if exhibits.is_empty() {
+fn table(collected_proofs: &[CollectedProof]) -> String {
+    if collected_proofs.is_empty() {
         return "no evidence of Byzantine behaviour".to_string();
     }
     let header = ["ACCUSED", "KIND", "VERDICT", "DETAILS", "HELD BY"].map(String::from).to_vec();
-    let row = |exhibit: &Exhibit| {
-        let (accused, kind, what) = claim(exhibit);
-        let what = match group_of(&exhibit.proof) {
+    let row = |collected: &CollectedProof| {
+        let (accused, kind, what) = claim(collected);
+        let what = match group_of(&collected.proof) {
             GROUP_ONE => what,
             group => format!("in group {}, {what}", group.0),
         };
-        vec![accused, kind.into(), verdict(exhibit), what, exhibit.seen_by.join(", ")]
+        vec![accused, kind.into(), verdict(collected), what, collected.seen_by.join(", ")]
     };
-    columns(&std::iter::once(header).chain(exhibits.iter().map(row)).collect::<Vec<_>>())
+    columns(&std::iter::once(header).chain(collected_proofs.iter().map(row)).collect::<Vec<_>>())
 }
 
-fn as_json(exhibit: &Exhibit) -> Value {
-    let (accused, kind, what) = claim(exhibit);
-    let (holds, epoch) = match exhibit.verdict {
+fn as_json(collected: &CollectedProof) -> Value {
+    let (accused, kind, what) = claim(collected);
+    let (holds, epoch) = match collected.verdict {
         Some(Verdict::Valid(epoch)) => (Some(true), Some(epoch)),
         Some(Verdict::Fails(epoch)) => (Some(false), Some(epoch)),
         Some(Verdict::Unsigned(epoch)) => (None, Some(epoch)),
@@ -270,13 +274,13 @@ fn as_json(exhibit: &Exhibit) -> Value {
     };
     json!({
         "accused": accused.parse::<u8>().ok(),
-        "group": group_of(&exhibit.proof).0,
+        "group": group_of(&collected.proof).0,
         "kind": kind,
         "what": what,
-        "kept_by": exhibit.seen_by,
+        "kept_by": collected.seen_by,
         "convicts": holds,
         "epoch": epoch,
-        "proof": to_hex(&exhibit.proof),
+        "proof": to_hex(&collected.proof),
     })
 }
 
@@ -295,40 +299,44 @@ mod tests {
     }
 
     #[test]
-    fn what_nodes_and_files_keep_is_shown_as_it_was_written() {
-        let exhibit =
-            Exhibit { proof: proof(), seen_by: vec!["node 1".into()], verdict: Some(Verdict::Fails(0)) };
-        let json = as_json(&exhibit);
+    fn stored_proofs_are_shown_unchanged() {
+        let collected = CollectedProof {
+            proof: proof(),
+            seen_by: vec!["node 1".into()],
+            verdict: Some(Verdict::Fails(0)),
+        };
+        let json = as_json(&collected);
         assert_eq!((&json["accused"], &json["kind"]), (&json!(3), &json!("two-checkpoints")));
         assert_eq!(json["proof"].as_str().and_then(from_hex).map(Bytes::from), Some(proof()));
-        let text = table(&[exhibit]);
+        let text = table(&[collected]);
         assert!(text.contains("invalid") && text.contains("it signed two states at slot 8"), "{text}");
         assert_eq!(table(&[]), "no evidence of Byzantine behaviour");
     }
 
     #[test]
-    fn a_proof_that_does_not_hold_and_one_that_cannot_be_judged_have_their_exit_codes() {
-        let exhibit = |verdict| Exhibit { proof: proof(), seen_by: Vec::new(), verdict: Some(verdict) };
-        let (holds, fails) = (exhibit(Verdict::Valid(2)), exhibit(Verdict::Fails(2)));
-        assert!(sum_up(&[exhibit(Verdict::Valid(0))], 2).is_ok());
+    fn invalid_and_unverifiable_proofs_have_their_own_exit_codes() {
+        let collected =
+            |verdict| CollectedProof { proof: proof(), seen_by: Vec::new(), verdict: Some(verdict) };
+        let (holds, fails) = (collected(Verdict::Valid(2)), collected(Verdict::Fails(2)));
+        assert!(overall_result(&[collected(Verdict::Valid(0))], 2).is_ok());
         assert_eq!(as_json(&holds)["epoch"], json!(2));
-        let unknown = exhibit(Verdict::Unknown);
-        let why = sum_up(&[holds, unknown], 2).unwrap_err();
+        let unknown = collected(Verdict::Unknown);
+        let why = overall_result(&[holds, unknown], 2).unwrap_err();
         assert_eq!(why.exit, Exit::Unknown);
         assert!(
             why.message.contains("the keys of node 3 are not known")
                 && why.message.contains("beyond epoch 2")
         );
-        let why = sum_up(&[exhibit(Verdict::Unknown), fails], 2).unwrap_err();
+        let why = overall_result(&[collected(Verdict::Unknown), fails], 2).unwrap_err();
         assert_eq!(why.exit, Exit::CheckFailed);
-        let unsigned = exhibit(Verdict::Unsigned(2));
+        let unsigned = collected(Verdict::Unsigned(2));
         assert_eq!(as_json(&unsigned)["convicts"], Value::Null);
-        assert_eq!(sum_up(&[unsigned], 2).unwrap_err().exit, Exit::Unknown);
+        assert_eq!(overall_result(&[unsigned], 2).unwrap_err().exit, Exit::Unknown);
     }
 
-    /// A group of four, of which one has had another key since slot 64.
+    /// In a group of four, one member has had a new key since slot 64.
     #[test]
-    fn a_proof_is_judged_by_the_keys_of_its_time() {
+    fn a_proof_is_verified_with_the_keys_of_its_epoch() {
         use super::super::init::{self, InitArgs};
         use quorate_core::base::View;
         use quorate_core::crypto::{SecretKey, SigningKey};
@@ -392,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_of_another_group_is_judged_by_the_members_of_that_group() {
+    fn a_proof_of_another_group_is_verified_with_that_groups_members() {
         use super::super::init;
         use crate::init::topology;
         use quorate_core::wire::pbft::signed_checkpoint;

@@ -1,4 +1,4 @@
-//! Exit codes: stable, so that scripts may rely on them.
+//! The exit codes, which are stable so that scripts can rely on them.
 
 use quorate_control::members::{self, Kind};
 use quorate_runtime::config::ConfigError;
@@ -11,26 +11,26 @@ use std::process::ExitCode;
 pub enum Exit {
     /// The command succeeded.
     Ok = 0,
-    /// Something failed that has no code of its own.
+    /// An error without a more specific code.
     Error = 1,
     /// The command line or the configuration is wrong.
     Usage = 2,
-    /// Nobody answers at that address.
+    /// No node answers at the address.
     NoConnection = 3,
     /// A node answered with an error.
     ServerError = 4,
     /// Nodes answer, but the cluster cannot serve writes.
     Unhealthy = 5,
-    /// A file, the disk, or the kernel refused.
+    /// A file, disk or kernel operation failed.
     Io = 6,
-    /// What was to be checked does not hold.
+    /// A check failed.
     CheckFailed = 7,
-    /// It may or may not have taken effect.
+    /// The operation may or may not have taken effect.
     Unknown = 8,
 }
 
 impl Exit {
-    /// All of them, with what they mean to whoever writes a script.
+    /// All exit codes with their meanings.
     pub(crate) const ALL: &'static [(Exit, &'static str)] = &[
         (Exit::Ok, "success"),
         (Exit::Error, "other error"),
@@ -61,17 +61,16 @@ pub const HELP: &str = "Exit codes:
   7  a check failed
   8  the outcome is unknown";
 
-/// Why a command failed: one sentence and the code that fits it.
+/// Why a command failed, as a message and an exit code.
 #[derive(Debug)]
 pub struct Failure {
     /// The exit code for this failure.
     pub exit: Exit,
-    /// Value, limit and cure in one sentence.
+    /// One sentence with the offending value, the limit and the remedy.
     pub message: String,
 }
 
 impl Failure {
-    /// A failure with that code.
     pub(crate) fn new(exit: Exit, message: impl Into<String>) -> Failure {
         Failure { exit, message: message.into() }
     }
@@ -79,7 +78,7 @@ impl Failure {
     pub(crate) fn usage(message: impl Into<String>) -> Failure {
         Failure::new(Exit::Usage, message)
     }
-    /// The file system refused something at `path`.
+    /// A file system operation on `path` failed.
     pub(crate) fn io(path: &std::path::Path, what: &str, error: &std::io::Error) -> Failure {
         Failure::new(
             Exit::Io,

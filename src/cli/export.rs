@@ -105,7 +105,7 @@ fn without_level_3_option(argv: &Argv) -> Option<Argv> {
 }
 
 impl ExportArgs {
-    /// Into a file without a name, beside the output.
+    /// Takes a backup into an anonymous file beside the output.
     fn take_backup(&self, output: Output) -> Result<Reader<BufReader<File>>, Failure> {
         let config = crate::settings::read(self.config.as_ref().expect("required without --from"))?;
         self.connect.install(Some(&config), false)?;
@@ -127,7 +127,7 @@ type Argv = Vec<Vec<u8>>;
 /// The one class that is converted.
 pub(crate) struct Selection<'a> {
     pub class: &'a str,
-    /// It takes the place of the class's prefix.
+    /// The prefix that replaces the class's own.
     pub prefix: &'a str,
 }
 
@@ -163,7 +163,7 @@ impl RdbFile<'_> {
 struct Converter<'a> {
     out: RdbFile<'a>,
     selection: Option<Selection<'a>>,
-    /// Where the values of a large group wait.
+    /// The directory for the temporary value files of a large group.
     directory: &'a Path,
     report: Report,
     /// The commands that create the indexes.
@@ -175,7 +175,7 @@ struct Converter<'a> {
 }
 
 impl<'a> Converter<'a> {
-    /// `path` is the name that `file` has in the end.
+    /// `path` is the final name of `file`.
     fn new(file: File, path: &'a Path) -> Result<Converter<'a>, Failure> {
         let mut out = RdbFile { file: BufWriter::new(file), path, checksum: Some(CRC.digest()) };
         out.put(write::FILE_HEADER)?;

@@ -71,7 +71,7 @@ pub(super) fn show(args: &ShowArgs, output: Output) -> Result<(), Failure> {
 pub(super) fn skip(args: &SkipArgs, output: Output) -> Result<(), Failure> {
     let SkipArgs { dir, id, commands, dry_run } = args;
     let refuse = |why: String| Err(Failure::usage(why));
-    // A node that was down has no copy, and must skip the entry all the same.
+    // A node that was down has no copy of the entry, but must skip it too.
     for (known, lines) in
         read(dir, 0)?.iter().filter(|(known, _)| (known.group, known.slot) == (id.group, id.slot))
     {

@@ -93,7 +93,7 @@ impl Survey {
         others.filter_map(|(_, level)| level).min().unwrap_or(1)
     }
 
-    /// The highest level that each member supports; `None` for one that nobody reaches.
+    /// Returns the highest level that each member supports, or `None` for an unreachable one.
     fn supported(&self) -> BTreeMap<u8, Option<u64>> {
         let mut supported = BTreeMap::new();
         for (_, facts) in &self.nodes {

@@ -9,12 +9,12 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::path::PathBuf;
 
-/// A file that was not there, on stable storage.
+/// Durably writes a file that must not exist yet.
 pub(crate) fn write_new(path: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     durable::write_new(path, text.as_bytes(), mode).map(drop).map_err(|e| Failure::io(path, "write it", &e))
 }
 
-/// A directory that only its owner reads.
+/// Creates a directory that only its owner can access.
 pub(crate) fn make_dir(path: &Path) -> Result<(), Failure> {
     let make = || fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
     make().map_err(|e| Failure::io(path, "create it", &e))
@@ -25,7 +25,7 @@ pub(crate) fn sync_dir(path: &Path) -> Result<(), Failure> {
     durable::sync_directory(path).map_err(|e| Failure::io(path, "sync it", &e))
 }
 
-/// A node on disk.
+/// The configuration file and addresses of a node.
 #[derive(Clone, Debug)]
 pub struct NodeLayout {
     /// The node's id.

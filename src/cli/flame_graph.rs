@@ -7,7 +7,7 @@ const WIDTH: f64 = 1400.0;
 const ROW: usize = 17;
 const LETTER: f64 = 6.7;
 const DEPTH_MAX: usize = 128;
-/// Every thread begins with these.
+/// The frames with which every thread begins, which are left out.
 const SKIPPED: [&str; 5] =
     ["std::sys::", "<std::sys::", "core::ops::function::", "std::thread::", "std::panic"];
 
@@ -42,11 +42,11 @@ pub(crate) fn draw(title: &str, stacks: &str) -> (String, u64) {
 }
 
 impl Frame<'_> {
-    /// Returns the rows that it needs.
+    /// Draws the frame and its callees, and returns the number of rows needed.
     fn draw(&self, name: &str, (mut start, depth): (u64, usize), total: u64, out: &mut String) -> usize {
         let ([x, width], top) =
             ([start, self.samples].map(|it| WIDTH * it as f64 / total as f64), ROW * (depth + 1));
-        // The end of a path says the most.
+        // Keep the end of a path, which is its most informative part.
         let fitting = if width < 4.0 * LETTER { 0 } else { ((width - 4.0) / LETTER) as usize };
         let label = String::from_iter(name.chars().skip(name.chars().count().saturating_sub(fitting)));
         let hue = name.bytes().map(usize::from).sum::<usize>() % 50;

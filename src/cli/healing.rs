@@ -110,7 +110,7 @@ pub(super) fn cell(value: &Value) -> String {
     }
 }
 
-/// Empty without rows.
+/// Formats JSON rows as a table with a title. Returns an empty string if there are no rows.
 pub(super) fn table(title: &str, rows: &Value, fields: &[&str]) -> String {
     let Some(rows) = rows.as_array().filter(|rows| !rows.is_empty()) else { return String::new() };
     let header = fields.iter().map(|field| field.to_uppercase().replace('_', " ")).collect();

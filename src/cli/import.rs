@@ -153,7 +153,7 @@ fn report_commands(statistics: Option<Statistics>, is_dry_run: bool, report: &mu
 }
 
 impl ImportArgs {
-    /// `None` for a file.
+    /// Returns the source server, or `None` if the source is a file.
     fn source(&self) -> Result<Option<Server>, Failure> {
         if !self.from.contains(':') || Path::new(&self.from).exists() {
             let message = "--follow and --prune need a running server; pass --from redis://HOST:PORT";

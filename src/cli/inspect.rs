@@ -96,7 +96,7 @@ impl Selection {
     }
 }
 
-/// Bytes read at once.
+/// The number of bytes read at once.
 const CHUNK_BYTES: usize = 1 << 20;
 /// How many damaged snapshots an error message names.
 const DAMAGED_MAX: usize = 10;
@@ -129,7 +129,6 @@ impl From<LogError> for Failure {
     }
 }
 
-/// Runs the command.
 pub fn run(command: &InspectCommand, output: Output) -> Result<(), Failure> {
     match command {
         InspectCommand::Log(args) => log::run(args, output),
@@ -169,7 +168,7 @@ fn superblock(dir: &Path, output: Output) -> Result<(), Failure> {
 }
 
 fn snapshots(dir: &Path, selection: &Selection, output: Output) -> Result<(), Failure> {
-    // One of the data directory, or its folder of snapshots itself.
+    // Accept a data directory or its snapshot directory.
     let folder = Some(dir.join("snapshots")).filter(|inner| inner.is_dir()).unwrap_or_else(|| dir.to_owned());
     let ids = selection.ids(|| Ok(log::Logs::read(dir, None)?.catalog().cloned()))?;
     let mut groups = snapshot_files::survey_all(&folder).map_err(|e| Failure::io(&folder, "read it", &e))?;
@@ -231,7 +230,7 @@ struct Intact {
     is_compressed: bool,
 }
 
-/// Reads one whole; the inner error says what is wrong with its bytes.
+/// Reads and verifies a whole snapshot. The inner error describes damage to its contents.
 fn snapshot_of(found: &Found) -> Result<Result<Intact, String>, Failure> {
     let bar = bar("bytes of snapshot");
     let outcome = verify(&found.path, &bar);
@@ -310,7 +309,7 @@ fn snapshot_json(group: GroupId, found: &Found, intact: &Intact) -> Value {
     })
 }
 
-/// A bar on a terminal; nothing elsewhere.
+/// Returns a progress bar, shown only on a terminal.
 fn bar(what: &'static str) -> ProgressBar {
     progress_bar(0, "{msg:>18} [{bar:40}] {binary_bytes} of {binary_total_bytes}").with_message(what)
 }
@@ -333,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_that_is_none_fails_its_check_by_name() {
+    fn an_invalid_snapshot_fails_its_check_and_is_named() {
         let scratch = Scratch::new("inspect-snapshot");
         let select = |group: Option<&str>| Selection { group: group.map(String::from), limit: 0 };
         snapshots(scratch.path(), &select(None), Output::Json).unwrap();

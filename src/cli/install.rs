@@ -127,7 +127,7 @@ fn unpack(entries: &[Entry]) -> Result<(), Failure> {
         make_dir(durable::parent(path))?;
         match content {
             Content::Directory => make_dir(path)?,
-            // It fails between file systems.
+            // The rename fails across file systems, and then the file is copied.
             Content::File(spooled) if durable::rename_unsynced(spooled, path).is_ok() => {}
             _ => {
                 let copied =
@@ -179,7 +179,7 @@ fn set_up_service(name: &str, own: &Path, starts: bool) -> Result<String, Failur
         put_missing(PROGRAM, &|| std::fs::read(own), 0o755)?;
         put_missing(UNIT, &|| Ok(include_bytes!("quorate@.service").into()), 0o644)?;
     }
-    // It names a bundle on the wrong host, where the service would restart for ever.
+    // The check detects a bundle on the wrong host, where the service would restart forever.
     call(&[&own.to_string_lossy(), "config", "check", "--config", &format!("{CONFIGS}/{name}.toml")])?;
     let service = format!("quorate@{name}");
     if !starts {

@@ -1,6 +1,8 @@
-//! `quorate init --join`: the files of a node that joins a running cluster. Its configuration lists the same initial members as the
-//! others', and itself apart (`[[cluster.joined]]`). Its charter file holds the members that it starts from. `quorate ctl members add`
-//! writes that file. Under joint consensus this command writes a first one, so that the node can start before it is added.
+//! `quorate init --join`: creates the files of a node that joins a running cluster. Its configuration lists
+//! the same initial members as the others', and the node itself separately (`[[cluster.joined]]`).
+//!
+//! The node's charter file holds the membership that it starts from, and `quorate ctl members add` writes it.
+//! Under joint consensus this command writes a first version, so that the node can start before it is added.
 
 mod inherit;
 
@@ -25,11 +27,12 @@ use quorate_runtime::log::{Identity, superblock};
 use serde_json::json;
 use std::path::{Path, PathBuf};
 
-/// A program must fill in all of [`InitArgs`], so most fields say nothing about what it wants.
+/// The arguments that count as given when a test calls `create`. A caller must fill in all of [`InitArgs`],
+/// so most fields do not show its intent.
 #[cfg(test)]
 const GIVEN_BY_PROGRAMS: &[&str] = &["base_port"];
 
-/// `typed` names the arguments that do not just have their default values.
+/// Runs the command. `typed` names the arguments that the user gave explicitly.
 pub(super) fn run(
     region: Option<&str>,
     typed: &[&str],
@@ -65,7 +68,7 @@ pub(super) fn run(
     Ok(())
 }
 
-/// As `run`, without a word.
+/// Like `run`, without printing anything.
 #[cfg(test)]
 pub fn create(args: &InitArgs, of: &Path) -> Result<NodeLayout, Failure> {
     create_in(None, GIVEN_BY_PROGRAMS, args, of)
@@ -238,7 +241,7 @@ impl Newcomer {
         self.node.config.with_extension("charter")
     }
 
-    /// What all nodes of a cluster ask others for, where the newcomer's directory has not got it yet.
+    /// Copies the admin token and the client password into the new node's directory, unless they are there.
     fn share_secrets(&self) -> Result<(), Failure> {
         let token = Token::read(&self.group.admin.token_file)
             .map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
@@ -402,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn who_cannot_join_is_told_before_anything_is_written() {
+    fn an_invalid_join_is_refused_before_anything_is_written() {
         let scratch = Scratch::new("join-refused");
         let pbft = init::create(&args(&scratch.path().join("pbft"), "pbft", None)).unwrap();
         let hosts = ["127.0.0.1", "127.0.0.1", "127.0.0.1", "10.0.0.4"].map(String::from).to_vec();

@@ -133,7 +133,7 @@ impl Report {
             disk: disk(node),
         };
         let peers: Vec<PeerRow> = activity.0.iter().map(peer).collect();
-        // A node that leads all its groups acknowledges to nobody.
+        // A node that leads all its groups sends no acknowledgements.
         let follows = |peer: &PeerRow| {
             let groups = activity.0[&peer.node].groups;
             groups.led == 0 || groups.led < groups.hosted

@@ -1,4 +1,4 @@
-//! `quorate ctl members`: the arguments, and the requests that they make of the control plane.
+//! `quorate ctl members`: parses the arguments, and turns them into requests to the control plane.
 
 mod class;
 pub(crate) mod drain;
@@ -126,7 +126,7 @@ enum Role {
 }
 
 impl Role {
-    /// The role of a member, which a spare is not.
+    /// Converts to a member's role. Fails for a spare, which is not a member.
     fn of_member(self) -> Result<MemberRole, Failure> {
         match self {
             Role::Voter => Ok(MemberRole::Voter),
@@ -343,13 +343,13 @@ fn client_key(path: &Path, post_quantum: bool) -> Result<SecretKey, Failure> {
     Ok(key)
 }
 
-/// A node that is to come.
+/// A node that is about to join.
 struct Newcomer {
     id: MemberId,
     member: Member,
     region: Option<String>,
     charter: PathBuf,
-    /// Its configuration.
+    /// Its configuration file.
     file: PathBuf,
 }
 
@@ -466,7 +466,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Ends a command.
+    /// Ends a command: renews the spares and prints the outcome.
     fn print(&self, outcome: &Outcome) {
         self.renew_spares();
         match self.how.dry_run {
@@ -479,7 +479,7 @@ impl<'a> Session<'a> {
         Ok(block_on(self.control.members())?)
     }
 
-    /// The operator's key, if it is the one in force.
+    /// Loads the operator's key, and checks that it is the current one.
     fn operator_key(&self) -> Result<SigningKey, Failure> {
         let key = load(&self.key_file)?;
         block_on(Control { signer: Signer::Key(Arc::new(key.clone())), ..self.control.clone() }.operator())?;

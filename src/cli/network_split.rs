@@ -1,4 +1,5 @@
-//! The sides of a partition in `quorate ctl status`, and `quorate ctl monitor`, which observes a cluster from outside.
+//! Shows the sides of a network split in `quorate ctl status`, and implements `quorate ctl monitor`, which
+//! observes a cluster from outside.
 
 use super::activity::parse_window;
 use super::exit::{Exit, Failure};
@@ -32,7 +33,7 @@ pub(super) struct MonitorArgs {
     pub token_file: Option<PathBuf>,
 }
 
-/// What the answering nodes know together.
+/// Merges the connectivity views of the answering nodes.
 pub(super) fn merged<'a>(facts: impl Iterator<Item = &'a Facts> + Clone) -> Option<Connectivity> {
     Connectivity::merged(facts.filter_map(|facts| facts.partition.as_ref()))
 }

@@ -30,7 +30,7 @@ pub(crate) fn read_key(path: &Path) -> Result<SigningKey, Failure> {
     })
 }
 
-/// The same for the control plane.
+/// Like `read_key`, with the control plane's error type.
 pub(crate) fn load(path: &Path) -> Result<SigningKey, members::Failure> {
     read_key(path).map_err(|why| members::Failure { kind: Kind::Io, message: why.message })
 }

@@ -1,4 +1,4 @@
-//! What commands print: for people as aligned columns, for programs as JSON (`-o json`).
+//! Prints the results of commands, as aligned text or as JSON (`-o json`).
 
 use crate::exit::Failure;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -33,12 +33,12 @@ impl Output {
     }
 }
 
-/// What nodes say of themselves shall not move the cursor of whoever reads it.
+/// Replaces control characters, so that text from a node cannot manipulate the terminal.
 fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() && !matches!(c, '\n' | '\t') { '?' } else { c }).collect()
 }
 
-/// Prints a line. A closed pipe (`| head`) is no error of ours.
+/// Prints a line. A closed pipe (`| head`) is not an error.
 pub fn put(line: &str) {
     let _ = writeln!(std::io::stdout().lock(), "{line}");
 }

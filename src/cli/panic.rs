@@ -6,7 +6,7 @@ use std::io::Write;
 use std::panic::Location;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A message can quote a client's data.
+/// The length limit for the message of a contained panic, which can quote a client's data.
 const CONTAINED_CHARS_MAX: usize = 512;
 
 /// Ends the process at the first panic of any thread that is not contained, after one line on stderr.

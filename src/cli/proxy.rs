@@ -1,4 +1,4 @@
-//! `quorate proxy`: a network that behaves badly on purpose, between real processes.
+//! `quorate proxy`: injects network faults between real processes.
 
 use super::exit::{Exit, Failure};
 use super::output::{Output, columns};
@@ -76,10 +76,9 @@ fn parse_shape(text: &str) -> Result<(Pattern, Shape), String> {
     Ok((Pattern::parse(links)?, Shape::parse(shape)?))
 }
 
-/// Runs the command.
 pub fn run(command: &ProxyCommand, output: Output) -> Result<(), Failure> {
     match command {
-        ProxyCommand::Run(args) => stand_between(args, output),
+        ProxyCommand::Run(args) => run_relay(args, output),
         ProxyCommand::Set(args) => {
             let answer = answer_of(&args.control, &format!("set {} {}", args.links, args.shape))?;
             if answer["changed"] == json!(0) {
@@ -124,7 +123,7 @@ fn answer_of(control: &str, line: &str) -> Result<Value, Failure> {
     }
 }
 
-fn stand_between(args: &RunArgs, output: Output) -> Result<(), Failure> {
+fn run_relay(args: &RunArgs, output: Output) -> Result<(), Failure> {
     let io = |what: &str, error: &dyn std::fmt::Display| Failure::new(Exit::Io, format!("{what}: {error}"));
     let options = RelayOptions {
         detours: args.detours.clone(),
@@ -132,7 +131,7 @@ fn stand_between(args: &RunArgs, output: Output) -> Result<(), Failure> {
         control: args.control.clone(),
         seed: args.seed.unwrap_or_else(|| SystemEntropy.seed()),
     };
-    // Many receives between two turns: what waits in the kernel would look like latency.
+    // Allow many receives per turn, because data that waits in the kernel would look like latency.
     let names_within = Duration::from_secs(10);
     let ring = UringOptions { receive_buffers: 128, write_buffers: 0, names_within, ..UringOptions::NODE };
     let mut driver = Uring::new(ring).map_err(|error| io("cannot start the proxy", &error))?;
@@ -157,7 +156,7 @@ fn stand_between(args: &RunArgs, output: Output) -> Result<(), Failure> {
     Ok(())
 }
 
-/// One line: it listens.
+/// Prints the proxy's addresses once it listens.
 fn announce(relay: &Relay<'_>, output: Output) {
     let (detours, control) = (relay.detours(), relay.control());
     let to_text = || {
@@ -194,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_there_and_a_line_too_many_are_told_apart() {
+    fn no_connection_is_distinguished_from_an_invalid_request() {
         let failure = answer_of("/nonexistent/socket", "show").unwrap_err();
         assert_eq!(failure.exit, Exit::NoConnection);
         assert_eq!(answer_of("/nonexistent/socket", "set 1>2 stall\nshow").unwrap_err().exit, Exit::Usage);

@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const REJOINING: &str = "rejoining";
-/// Takes what was left in the data directory.
+/// The subdirectory to which the old contents of the data directory are moved.
 const LEFT_OVER: &str = "before-rejoin";
 const STEP_WAIT: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
@@ -58,7 +58,8 @@ impl Successor {
         Successor { id: config.member_id(), key, signing_key, region: config.region().map(String::from) }
     }
 
-    /// It takes the addresses of `old`, or keeps its own once it is a member.
+    /// Builds the request that replaces `old`. The node takes the addresses of `old`, or keeps its own if it
+    /// is already a member.
     pub fn replace(&self, old: MemberId, now: &Membership) -> Result<Request, Failure> {
         let listed =
             plan::position_of(self.id, now).or(plan::position_of(old, now)).map_err(Failure::usage)?;
@@ -92,11 +93,12 @@ fn find_members(config: &Resolved) -> Option<(Nodes, Membership)> {
             block_on(Control::new(config, token, STEP_WAIT).members()).ok()?
         }
     };
-    // Without them no replacement could finish, and what is left of the old directory may yet be needed.
+    // Without a majority no replacement could finish, and the rest of the old directory may still be needed.
     (now.voters().len() / 2 < nodes.answers.len()).then_some((nodes, now))
 }
 
-/// Gives a node that has lost its data a new identity, for which it waits until a majority answers. Returns whether it has.
+/// Gives a node that has lost its data a new identity, after waiting until a majority answers. Returns
+/// whether it did so.
 pub(crate) fn prepare(config: &Resolved, file: &Path, output: Output) -> Result<bool, Failure> {
     let data = &config.node.dir;
     let is_lost = !superblock::path(data).exists() || safeguards::check_not_rolled_back(data).is_err();
@@ -116,7 +118,8 @@ pub(crate) fn prepare(config: &Resolved, file: &Path, output: Output) -> Result<
         std::thread::sleep(RETRY_PAUSE);
         found = find_members(config);
     }
-    // Without a holder it was removed, or never a member, which the start reports.
+    // If no member has this node's address, the node was removed or never was a member. The normal start
+    // reports that.
     let Some((nodes, now)) = found else { return Ok(false) };
     let Some(old) = holder(config, &now) else { return Ok(false) };
     if let Some((address, _)) =
@@ -142,7 +145,7 @@ pub(crate) fn prepare(config: &Resolved, file: &Path, output: Output) -> Result<
         fs::update(&charter, b"", 0o644).map_err(failure)?;
         write_charter(&now, nodes.signed_catalog(config).as_ref(), &charter)?;
     }
-    // Until this exists, a start begins anew.
+    // The superblock comes last. Until it exists, a restart repeats the preparation.
     let identity = Identity { cluster: config.cluster.id.0, node: id.position() };
     superblock::create(data, identity, config.cluster.shards.into()).map_err(io_failure)?;
     (output.progress())(&format!("node {old} has lost its data, and rejoins as node {id}"));
@@ -195,7 +198,7 @@ fn move_aside(data: &Path) -> io::Result<()> {
     fs::sync_directory(data)
 }
 
-/// If the node's replacement is unfinished, carries it out in the background. Returns whether it is.
+/// Carries out the node's unfinished replacement in the background. Returns whether there is one.
 pub(crate) fn finish(config: &Resolved, file: &Path, output: Output) -> Result<bool, Failure> {
     let path = config.node.dir.join(REJOINING);
     let old = std::fs::read_to_string(&path).ok().and_then(|text| MemberId::new(text.trim().parse().ok()?));

@@ -1,4 +1,4 @@
-//! Flags that become the topmost layer of a configuration.
+//! The flags that form the topmost layer of a configuration.
 
 use super::exit::Failure;
 use clap::Args;
@@ -39,7 +39,7 @@ pub struct Overrides {
 }
 
 impl Settings {
-    /// Those of a file, and others, `KEY=VALUE`, that win over it.
+    /// Returns the settings of a file, with `KEY=VALUE` overrides.
     pub fn of(config: &Path, set: &[String]) -> Settings {
         let over = Overrides { set: set.to_vec(), ..Overrides::default() };
         Settings { config: config.to_path_buf(), over }
@@ -57,7 +57,8 @@ impl Settings {
         quorate_node::startup::reload::configure_process(&config);
         Ok(config)
     }
-    /// Whether lines on standard error are to be JSON, as far as that can be told of settings that perhaps do not hold.
+    /// Whether log lines on standard error are JSON. This also works, as far as possible, with invalid
+    /// settings.
     pub fn logs_json(&self) -> bool {
         let is_json = |text: &str| text.trim().eq_ignore_ascii_case("json");
         let is_said = |layers: Layers| layers.settings.get("log_lines.format").map(|s| is_json(&s.text));
@@ -66,7 +67,7 @@ impl Settings {
     }
 }
 
-/// All layers but that of flags.
+/// Returns all layers except the flags.
 pub fn file_and_environment(config: &Path) -> Result<Layers, Failure> {
     let mut layers = Layers::from_file(config)?;
     layers.add_environment(
@@ -109,7 +110,8 @@ impl Overrides {
     }
 }
 
-/// A node's configuration as its `start` sees it, but for what only a node that serves clients needs.
+/// Reads a node's configuration as `start` would, without requiring the client password that a serving node
+/// needs.
 pub(super) fn read(path: &Path) -> Result<Resolved, Failure> {
     let mut layers = file_and_environment(path)?;
     layers.add_flag("ctl", "client.insecure", "true")?;

@@ -49,7 +49,7 @@ pub struct StartArgs {
     canary: Option<Canary>,
 }
 
-/// The attack of that name, if a replica can play it.
+/// Parses the name of an attack that a replica can run.
 fn parse_attack(name: &str) -> Result<Attack, String> {
     let attacks = || all_attacks().into_iter();
     let known = || attacks().map(|attack| attack.name()).collect::<Vec<_>>().join(", ");
@@ -57,7 +57,8 @@ fn parse_attack(name: &str) -> Result<Attack, String> {
     found.ok_or_else(|| format!("{name:?} is not an attack that a replica can run; choose from {}", known()))
 }
 
-/// Whether this node lies, and may: in a group that endures it, and a binary that is made for it.
+/// Returns the attacks that this node is to run. Fails unless the group tolerates a Byzantine node and the
+/// binary supports attacks.
 fn attack_plan(args: &StartArgs, config: &Resolved) -> Result<Option<AttackPlan>, Failure> {
     let refuse = |why: &str| Err(Failure::usage(format!("--byzantine: {why}")));
     match &config.group {
@@ -83,7 +84,7 @@ fn attack_plan(args: &StartArgs, config: &Resolved) -> Result<Option<AttackPlan>
     }
 }
 
-/// Milliseconds of `5min` or `-5min`.
+/// Parses `5min` or `-5min` into milliseconds.
 fn parse_skew(text: &str) -> Result<i64, String> {
     let (sign, size) = text.strip_prefix('-').map_or((1, text), |size| (-1, size));
     let size = units::parse_duration(size).and_then(|size| i64::try_from(size.as_millis()).ok());
@@ -91,7 +92,6 @@ fn parse_skew(text: &str) -> Result<i64, String> {
         .ok_or_else(|| format!("{text:?} is not a duration; write it like 90s, 5min or -5min"))
 }
 
-/// Runs the command.
 pub fn run(args: &StartArgs, output: Output) -> Result<(), Failure> {
     process::share_memory();
     let (mut layers, mut config) = (args.settings.layers()?, args.settings.resolve()?);
@@ -127,7 +127,7 @@ pub fn run(args: &StartArgs, output: Output) -> Result<(), Failure> {
     Ok(ended?)
 }
 
-/// The one line on standard output that supervisors and people wait for.
+/// Prints the ready line on standard output, which supervisors and users wait for.
 fn announce(Ready { node, clients, peers, admin }: &Ready, scheme: &str, output: Output) {
     output.print(
         || {
@@ -139,7 +139,7 @@ fn announce(Ready { node, clients, peers, admin }: &Ready, scheme: &str, output:
 }
 
 impl StartArgs {
-    /// Whether whoever reads standard error wants JSON.
+    /// Whether log lines on standard error are JSON.
     pub fn logs_json(&self) -> bool {
         self.settings.logs_json()
     }
@@ -147,7 +147,7 @@ impl StartArgs {
 
 impl From<RunError> for Failure {
     fn from(error: RunError) -> Failure {
-        // Supervisors are told not to restart after `Exit::Io`.
+        // Supervisors are configured not to restart after `Exit::Io`.
         if error.is_temporary() {
             let advice = "check the address, or start again once the network and DNS are up";
             return Failure::new(Exit::Error, format!("{error}; {advice}"));
@@ -156,7 +156,7 @@ impl From<RunError> for Failure {
     }
 }
 
-/// Raises SIGTERM in this process once nobody can write to its standard input any more.
+/// Raises SIGTERM in this process once its standard input closes.
 pub fn stop_with_stdin() -> Result<(), Failure> {
     let wait = || {
         let mut sink = [0; 64];
@@ -177,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_attack_has_a_name_and_the_network_is_no_replica() {
+    fn attacks_are_parsed_by_name_and_network_attacks_are_refused() {
         assert_eq!(parse_attack("equivocating"), Ok(Attack::Equivocating));
         for wrong in ["parting", "equivocate"] {
             let why = parse_attack(wrong).expect_err("no replica plays it");

@@ -161,7 +161,7 @@ pub(crate) fn run(command: &TlsCommand, output: Output) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Of the node's admin endpoint.
+/// Returns the URL scheme of the node's admin endpoint.
 pub(crate) fn scheme(config: &Resolved) -> &'static str {
     if config.tls.is_some() { "https" } else { "http" }
 }
@@ -179,7 +179,7 @@ pub(crate) fn check(config: &Resolved, notes: &mut Vec<String>) -> Result<(), St
         .map_err(|error| error.0)
 }
 
-/// The CA of a cluster. `None` if no key is named and none lies beside the CA's certificate.
+/// Opens the cluster's CA. Returns `None` if no key is named and there is none beside the CA's certificate.
 fn authority_of(tls: &Tls, ca_key: Option<&Path>) -> Result<Option<Authority>, Failure> {
     let beside = tls.ca_file.as_ref().map(|file| file.with_file_name(CA_KEY)).filter(|file| file.exists());
     match (&tls.ca_file, ca_key.or(beside.as_deref())) {
@@ -189,7 +189,7 @@ fn authority_of(tls: &Tls, ca_key: Option<&Path>) -> Result<Option<Authority>, F
     }
 }
 
-/// The same name and hosts again.
+/// Returns a subject with the name and hosts of the current certificate.
 fn successor(current: Certificate, days: u32) -> Subject {
     Subject { name: current.name.unwrap_or_else(|| "Quorate node".into()), hosts: current.hosts, days }
 }
@@ -251,7 +251,8 @@ fn host_name(host: &str) -> String {
     host.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase()
 }
 
-/// The name has spaces, which no user's has, so a node's certificate logs nobody in.
+/// Returns a node's subject. Its name has spaces, unlike any user's, so a node's certificate cannot be used
+/// to log in.
 fn node_subject<'a>(id: u32, hosts: impl IntoIterator<Item = &'a str>) -> Subject {
     let mut all: Vec<String> = Vec::new();
     for host in hosts.into_iter().chain(["localhost", "127.0.0.1", "::1"]) {

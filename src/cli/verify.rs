@@ -1,4 +1,4 @@
-//! `bench --verify`: the history of a real run, recorded while it is made and checked when it has ended.
+//! `bench --verify`: records the history of a run, and checks it for linearizability afterwards.
 
 use super::check::{Watch, counterexamples_text, read_at_most};
 use super::exit::{Exit, Failure};
@@ -12,17 +12,17 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Until the history is undecided.
+/// After this time the check gives up as undecided.
 const CHECK_WITHIN: Duration = Duration::from_secs(120);
-/// Megabytes for the memory of the search.
+/// The memory limit of the search, in MiB.
 const CHECK_MEMORY: u64 = 1024;
 
-/// Records a history: one line an operation.
-pub struct Book {
+/// Records a history, with one line per operation.
+pub struct HistoryFile {
     recorder: Recorder,
     writer: HistoryWriter,
     path: PathBuf,
-    /// Holds the file while nobody wants to keep it.
+    /// The temporary directory of the file, if no results are kept.
     scratch: Option<Scratch>,
 }
 
@@ -30,14 +30,14 @@ pub struct Book {
 pub struct CheckResult {
     /// The result in the form that the benchmark report includes.
     pub verified: Verified,
-    /// The parts that contradict themselves, for people.
+    /// The counterexamples, as text.
     pub offences: String,
     verdict: Verdict,
 }
 
-impl Book {
-    /// A history in `dir`, or in a temporary file where nobody wants results.
-    pub fn open(dir: Option<&Path>) -> Result<Book, Failure> {
+impl HistoryFile {
+    /// Starts a history in `dir`, or in a temporary directory if `dir` is `None`.
+    pub fn open(dir: Option<&Path>) -> Result<HistoryFile, Failure> {
         let scratch = dir.is_none().then(|| Scratch::new("history"));
         let dir = dir.or(scratch.as_ref().map(Scratch::path)).expect("one of the two is there");
         let path = dir.join("history.jsonl");
@@ -46,16 +46,16 @@ impl Book {
             Recorder::new(File::create(&path)?, Some(Model::Register))
         };
         let recorder = make().map_err(|error| Failure::io(&path, "write it", &error))?;
-        Ok(Book { writer: recorder.writer(), recorder, scratch, path })
+        Ok(HistoryFile { writer: recorder.writer(), recorder, scratch, path })
     }
 
-    /// Ends the history and checks it. One that is not found linearizable is kept in any case.
+    /// Ends the history and checks it. A history that is not found linearizable is always kept.
     pub fn check(self) -> Result<CheckResult, Failure> {
-        let Book { recorder, writer, path, scratch } = self;
+        let HistoryFile { recorder, writer, path, scratch } = self;
         drop(writer);
         recorder.finish().map_err(|error| Failure::io(&path, "write it", &error))?;
         let started = Instant::now();
-        // The run has been paid for, so its history is checked whatever its size.
+        // The run has already taken its time, so its history is checked whatever its size.
         let (history, _) = read_at_most(&path, None, u64::MAX)?;
         let mut watch = Watch::new(CHECK_WITHIN, CHECK_MEMORY, history.operations.len(), started);
         let report = history::check(&history, None, &mut watch)
@@ -112,7 +112,7 @@ impl CheckResult {
     }
 }
 
-impl HistoryRecorder for Book {
+impl HistoryRecorder for HistoryFile {
     fn ended(&mut self, operation: &Seen<'_>) {
         let args = [operation.wrote.map_or(WireValue::Nil, WireValue::Text)];
         let (verb, args) = match operation.wrote {
@@ -139,7 +139,8 @@ impl HistoryRecorder for Book {
     }
 }
 
-/// A copy that stays, beside where it was: a process may keep several.
+/// Copies the history out of the temporary directory. The copy is named after that directory, because a
+/// process may keep several.
 fn keep(path: &Path, scratch: &Scratch) -> Result<PathBuf, Failure> {
     let kept = scratch.path().with_extension("jsonl");
     std::fs::copy(path, &kept).map_err(|error| Failure::io(&kept, "write it", &error))?;
@@ -156,9 +157,9 @@ mod tests {
 
     fn check_operations(operations: &[Seen<'_>]) -> CheckResult {
         let scratch = Scratch::new("verify");
-        let mut book = Book::open(Some(scratch.path())).unwrap();
-        operations.iter().for_each(|operation| book.ended(operation));
-        let checked = book.check().unwrap();
+        let mut history_file = HistoryFile::open(Some(scratch.path())).unwrap();
+        operations.iter().for_each(|operation| history_file.ended(operation));
+        let checked = history_file.check().unwrap();
         assert!(checked.verified.history.as_ref().is_some_and(|path| path.exists()));
         checked
     }
@@ -184,16 +185,16 @@ mod tests {
     }
 
     #[test]
-    fn a_history_that_nobody_wants_goes_unless_it_fails() {
-        let book = Book::open(None).unwrap();
-        let path = book.path.clone();
-        let mut book = book;
-        book.ended(&seen("k"));
-        let checked = book.check().unwrap();
+    fn a_temporary_history_is_removed_unless_it_fails() {
+        let history_file = HistoryFile::open(None).unwrap();
+        let path = history_file.path.clone();
+        let mut history_file = history_file;
+        history_file.ended(&seen("k"));
+        let checked = history_file.check().unwrap();
         assert!(checked.verified.history.is_none() && !path.exists());
-        let mut book = Book::open(None).unwrap();
-        book.ended(&Seen { read: Some(b"nobody wrote this"), ..seen("k") });
-        let kept = book.check().unwrap().verified.history.unwrap();
+        let mut history_file = HistoryFile::open(None).unwrap();
+        history_file.ended(&Seen { read: Some(b"nobody wrote this"), ..seen("k") });
+        let kept = history_file.check().unwrap().verified.history.unwrap();
         assert!(kept.exists() && kept.with_extension("html").exists());
         std::fs::remove_file(kept.with_extension("html")).unwrap();
         std::fs::remove_file(kept).unwrap();

@@ -1,4 +1,4 @@
-//! `quorate version`: what this program is, and what it can talk to.
+//! `quorate version`: prints the program's version, build details, and frame and file format versions.
 
 use super::Failure;
 use super::output::{Output, columns};
@@ -6,7 +6,6 @@ use quorate_core::wire::frame;
 use quorate_runtime::config::FORMAT_VERSION;
 use serde_json::json;
 
-/// Runs the command.
 pub fn run(output: Output) -> Result<(), Failure> {
     let version = env!("CARGO_PKG_VERSION");
     let commit = option_env!("QUORATE_COMMIT");

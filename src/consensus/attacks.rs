@@ -12,7 +12,7 @@ pub fn attacks_on(protocol: ProtocolKind) -> impl Iterator<Item = Attack> + Clon
         ProtocolKind::HoneyBadger => ATTACKS,
         _ => &[],
     };
-    all.iter().copied().filter(|attack| attack.is_of_a_replica())
+    all.iter().copied().filter(|attack| attack.is_run_by_a_replica())
 }
 
 /// The attacks on any protocol, each once.

@@ -1,6 +1,6 @@
 //! [`Capabilities`]: what a protocol declares about itself. A node decides by these, never by a protocol's name.
 
-/// What a node must know of a protocol to host it.
+/// The properties of a protocol that a node needs in order to run it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Capabilities {
     /// Which faults the protocol tolerates.
@@ -31,8 +31,8 @@ impl Capabilities {
     pub const fn is_leaderless(self) -> bool {
         matches!((self.submission, self.reads), (Submission::Local, ReadOrdering::Local))
     }
-    /// Whether it tolerates Byzantine replicas without a leader. Such a protocol decides by randomized agreement, which takes many
-    /// round trips, so clients wait longer for it.
+    /// Whether the protocol tolerates Byzantine replicas without a leader. Such a protocol decides by
+    /// randomized agreement, which takes many round trips, so clients wait longer for it.
     pub const fn is_asynchronous(self) -> bool {
         self.is_byzantine() && self.is_leaderless()
     }
@@ -41,7 +41,7 @@ impl Capabilities {
     pub const fn is_eventual(self) -> bool {
         matches!(self.state_transfer, StateTransfer::Merged)
     }
-    /// Whether it counts faults in regions instead of nodes. Group 1 cannot run such a protocol.
+    /// Whether the protocol counts faults in regions instead of nodes. Group 1 cannot run such a protocol.
     pub const fn needs_regions(self) -> bool {
         matches!(self.communication, Communication::ByRegion)
     }
@@ -58,11 +58,12 @@ impl Capabilities {
     pub const fn has_learners(self) -> bool {
         matches!(self.reconfiguration, Reconfiguration::Joint | Reconfiguration::Windowed)
     }
-    /// Whether a voter can be without data.
+    /// Whether a voter can be a witness, which holds no data.
     pub const fn has_witnesses(self) -> bool {
         matches!(self.reconfiguration, Reconfiguration::Joint)
     }
-    /// Whether its core has fixed members with signing keys. Other members or keys then come into force with a new era of the class.
+    /// Whether the protocol's core has fixed members with signing keys. Changing the members or keys then
+    /// starts a new *era*: the group's log is stopped, and a new core continues from its state.
     pub const fn changes_keys_by_era(self) -> bool {
         self.is_byzantine() && !self.is_reconfigurable()
     }
@@ -89,8 +90,9 @@ pub enum FaultModel {
 /// Where a node sends the batches of its clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Submission {
-    /// To the leader, which refuses a batch that is known to exceed `store.maxmemory`. Only the store knows what a script or an index
-    /// adds, so the cores of all kinds put the limit into each entry (`Entry::memory_mib_max`).
+    /// To the leader, which refuses a batch that is known to exceed `store.maxmemory`. Only the store knows
+    /// how much a script or an index adds, so the cores of all protocols also put the limit into each entry
+    /// (`Entry::memory_mib_max`).
     Leader,
     /// To the leader, and on a retry to all replicas (`Input::Request`), so that they can replace a leader that ignores the batch.
     LeaderThenAll,
@@ -128,8 +130,8 @@ pub enum Reconfiguration {
     OperatorSigned,
     /// The leader appends the request, and voters change by joint consensus. Members can be learners and witnesses. Needs feature level 3.
     Joint,
-    /// The request is chosen like a write, and governs from a fixed number of slots later. Members can be learners, but not witnesses.
-    /// Without a leader, any voter takes the request. Needs feature level 3.
+    /// The request is chosen like a write, and takes effect a fixed number of slots later. Members can be
+    /// learners, but not witnesses. Without a leader, any voter accepts the request. Needs feature level 3.
     Windowed,
 }
 

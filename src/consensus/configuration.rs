@@ -1,5 +1,4 @@
-//! [`Configuration`]: one membership of a group that tolerates crashes, and the rules for the one after it. Sections are those of the Raft
-//! thesis.
+//! [`Configuration`]: one membership of a crash-tolerant group, with its quorums and the rules for changing it. Section numbers refer to the Raft thesis. The *epoch* counts a group's configurations from 0.
 
 use super::ReconfigError;
 use quorate_core::base::canary::{self, Canary};
@@ -14,12 +13,12 @@ use std::sync::Arc;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Configuration {
     pub epoch: u64,
-    /// The slot of its entry.
+    /// The slot of the log entry that holds this configuration.
     pub slot: Slot,
     pub nodes: NodeSet,
-    /// The voters; the new ones while it is joint.
+    /// The voters. In a joint configuration, the new voters.
     pub incoming: NodeSet,
-    /// The old voters while it is joint, else empty.
+    /// In a joint configuration, the old voters. Otherwise it is empty.
     pub outgoing: NodeSet,
     pub witnesses: NodeSet,
     /// `None` in epoch 0, unless the group began with a witness.
@@ -54,7 +53,8 @@ impl Configuration {
         self.membership.as_deref().map(state).unwrap_or_default()
     }
 
-    /// Whether this holder of a position is a member.
+    /// Returns whether the node with this position and generation is a member. The generation tells
+    /// successive holders of a position apart.
     pub fn lists(&self, position: NodeId, generation: u32) -> bool {
         let listed = || self.membership.as_ref().map_or(0, |it| it.id_at(position).generation());
         self.nodes.contains(position) && listed() == generation
@@ -63,7 +63,7 @@ impl Configuration {
     pub fn voters(&self) -> NodeSet {
         self.incoming.or(self.outgoing)
     }
-    /// The members that may keep leadership.
+    /// Returns the voters that hold data, which are the members that may remain leader.
     pub fn data_voters(&self) -> NodeSet {
         self.incoming.without(self.witnesses)
     }
@@ -91,7 +91,8 @@ impl Configuration {
         if cluster == known { Ok(membership) } else { Err(ReconfigError::Cluster { found: cluster, known }) }
     }
 
-    /// Whether `next` may follow this configuration, whatever the state of the members.
+    /// Checks that `next` may follow this configuration. It does not consider how far the members have caught
+    /// up.
     pub fn check_successor(&self, next: &Membership) -> Result<(), ReconfigError> {
         if next.epoch != self.epoch + 1 {
             return Err(ReconfigError::Epoch { found: next.epoch, known: self.epoch });

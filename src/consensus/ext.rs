@@ -1,6 +1,8 @@
-//! What a node asks a core, as one small trait per capability. A protocol implements the traits that it has and lists them in the
-//! [registry](super::registry). Hosts use [`ProtocolExt`], the sum of all of them, which is derived here for each core and for [`Engine`].
-//! All dispatch is static.
+//! The queries and commands that a node has for a protocol core, as one small trait per capability.
+//!
+//! A protocol implements the traits that it supports and lists them in the [registry](super::registry). The
+//! *host*, which is the code that drives a core, uses [`ProtocolExt`]. That trait combines all the others,
+//! and is derived here for each core and for [`Engine`]. All dispatch is static.
 //!
 //! | declaration | in the capability's trait | in `ProtocolExt`, for a core without the capability |
 //! |---|---|---|
@@ -59,7 +61,7 @@ macro_rules! capabilities {
         pub trait ProtocolExt<M = Message>: Protocol<Message = M> {
             /// What the protocol declares about itself.
             fn capabilities(&self) -> Capabilities;
-            /// Replicas that are convicted by proof: who, and of what.
+            /// Returns the replicas that are proved faulty, each with the kind of proof.
             fn proven_faulty(&self) -> Vec<(NodeId, &'static str)> {
                 self.evidence().into_iter().map(|(node, kind, _)| (node, kind)).collect()
             }
@@ -78,30 +80,32 @@ macro_rules! capabilities {
 }
 
 capabilities! {
-    /// How far a replica is. Every protocol has this.
+    /// A replica's progress. Every protocol implements this.
     trait Status {
         /// The newest entry's slot.
         fn last(&self) -> Slot;
         /// The newest decided slot.
         fn commit(&self) -> Slot;
-        /// What operators see of it.
+        /// Returns the replica's status, as operators see it.
         fn standing(&self) -> ConsensusStatus;
         /// Whether the core has stopped its timers because it has nothing to do (see [`Input::Links`]).
         fn is_quiescent(&self) -> bool = false;
-        /// At the leader, how far the others are.
+        /// Returns the followers' progress, if this replica is the leader.
         fn followers(&self) -> Vec<ReplicationStatus> { Vec::new() };
         /// Whether a peer has shown that this replica's log lacked entries that it had acknowledged.
         fn has_lost_entries(&self) -> bool { false };
     }
 
-    /// What the node adjusts or waits for while the core runs.
+    /// Settings that the node adjusts, and conditions that it waits for, while the core runs.
     trait Control {
-        /// What the own log has room for, said as often as the host likes: whoever leads without room lets another lead, if one can.
+        /// Reports the free space of this replica's log. The host may call it at any time. A leader without
+        /// space hands leadership to another replica, if one can take it.
         fn set_log_space(&mut self, _log_space: LogSpace) = ();
         /// Replaces the minimum election timeout, or the view-change timeout, from the next start of its timer on. It must be above twice the
         /// heartbeat interval. Safety never depends on it.
         fn set_timeout(&mut self, _timeout: Duration) {};
-        /// This replica's thread was busy, and its peers may be busy with the same entry. Their silence is no fault before `until`.
+        /// Reports that this replica's thread was busy, and that its peers may be busy with the same entry.
+        /// Their silence does not count as a failure before `until`.
         fn excuse_silence(&mut self, _until: Instant) {};
         /// Makes a leader send its commit index to all followers in the next `settle`.
         fn announce_commit(&mut self) {};
@@ -112,7 +116,7 @@ capabilities! {
         /// Writes the records of decisions that the core has put off. With `StateTransfer::Certified`, a restart then commits all that
         /// is committed now, without any peer.
         fn log_decisions(&mut self, _out: &mut Outbox) {};
-        /// Whether this replica leads and is handing that over as `Input::Transfer` wished.
+        /// Whether this replica is the leader and is transferring leadership because of `Input::Transfer`.
         fn is_transferring(&self) -> bool { false };
         /// Whether leadership, if it was held, has been handed over after `Input::Drain`.
         fn is_drained(&self) -> bool { true };
@@ -120,63 +124,72 @@ capabilities! {
 
     /// One replica orders the group's writes.
     trait Leadership {
-        /// Who leads, as far as is known; this replica only while it may append.
+        /// Returns the leader, if one is known. It is this replica only while this replica may append.
         fn leader(&self) -> Option<NodeId> = None;
         /// Whether this replica leads.
         fn is_leader(&self) -> bool = false;
         /// The only replica that can take over from this one, if the protocol prescribes it.
         fn heir(&self) -> Option<NodeId> { None };
-        /// The other replicas whose views have ended against their will since the last call.
+        /// Returns the other replicas that were replaced as primary by a forced view change since the last
+        /// call.
         fn take_failed_primaries(&mut self) -> NodeSet { NodeSet::default() };
     }
 
     /// Members can join and leave.
     trait Reconfigurable {
-        /// Who is in the group, where that is the core's to say.
+        /// Returns the group's members, if the core manages the membership.
         fn members(&self) -> Option<NodeSet> = None;
-        /// The epoch that this replica is in, and the last slot of it once an amendment says so.
+        /// Returns this replica's epoch (the number of its membership) and, if a reconfiguration is pending,
+        /// the epoch's last slot.
         fn epoch(&self) -> (u64, Option<Slot>) = (0, None);
-        /// Who is in the group in that epoch, and the state above which it began; `None` for the members with which this replica was set up.
+        /// Returns the current membership, with the slot and state digest after which it began. `None` for
+        /// the members with which this replica was set up.
         fn membership(&self) -> Option<(&Membership, Vote)> = None;
-        /// Who will be in the group in the next epoch, once an amendment says so.
+        /// Returns the membership of the next epoch, if a reconfiguration is pending.
         fn coming(&self) -> Option<&Membership> = None;
-        /// Why an operator's batch cannot be ordered, if it cannot.
+        /// Checks whether an operator's reconfiguration request can be ordered, and returns the reason if
+        /// not.
         fn validate_reconfig(&self, _request: &Batch) -> Result<(), ReconfigError> = Err(ReconfigError::Fixed);
         /// Whether this replica is a witness: it emits no commits and refuses reads, so its node cannot serve the group's clients.
         fn is_witness(&self) -> bool { false };
-        /// How the epochs began of which this replica can show it; rising.
+        /// Returns the epoch certificates that this replica holds, in ascending order.
         fn epoch_certificates(&self) -> Vec<EpochCertificate> { Vec::new() };
-        /// Holds another key, to sign with from the epoch on whose members list it.
+        /// Adds a spare signing key. The core signs with it from the first epoch whose membership lists it.
         fn hold(&mut self, _key: SigningKey) {};
     }
 
-    /// Replicas merge their writes, and follow the hosts that the catalog names.
+    /// Eventually consistent replicas, which merge their writes. The catalog decides which nodes hold a
+    /// replica.
     trait Merging {
-        /// Call it before the first step, and after logging each catalog.
+        /// Sets the group's replicas. Call it before the first step, and after logging each catalog.
         fn set_hosts(&mut self, _hosts: Hosts) = ();
-        /// Call it before each `Input::Clock`; with `None` while too few clocks are known.
+        /// Sets the bounds on the true time. Call it before each `Input::Clock`, with `None` while too few
+        /// clocks are known.
         fn set_time_bounds(&mut self, _bounds: Option<TimeBounds>) = ();
-        /// The replica has lost its state, and its snapshot is an empty one. Call it before the first step.
+        /// Reports that the replica has lost its state and starts from an empty snapshot. Call it before the
+        /// first step.
         fn begin_rebuild(&mut self) = ();
-        /// The replica is no host any more. It closes, and offers its writes to these nodes.
+        /// Reports that the replica has been removed. It stops accepting writes, and offers those that it has
+        /// to these nodes.
         fn hand_over(&mut self, _recipients: NodeSet) = ();
-        /// The next packet of a handover for a node without a link.
+        /// Returns the next handover packet for a node to which there is no direct link.
         fn take_relayed(&mut self, _to: NodeId) -> Option<quorate_core::wire::crdt::Packet> = None;
-        /// Who answers the node's clients.
+        /// Returns whether this replica or another member answers the node's clients.
         fn service(&self) -> Service = Service::Local;
-        /// What this replica waits for before the move in progress may end.
+        /// Returns what this replica waits for before the current change of replicas may end.
         fn move_obstacle(&self) -> Option<Obstacle> = None;
-        /// How far its writes have spread.
+        /// Returns how far this replica's writes have spread.
         fn replication(&self) -> Replication = Replication::default();
     }
 
     /// Batches carry their origin's signature.
     trait Signing {
-        /// Signs a batch of this node's clients, where replicas ask for that.
+        /// Signs a batch of this node's clients, if the replicas require that.
         fn sign_batch(&self, _batch: &mut Batch) = ();
-        /// What was found to hold of the signatures in the message that comes next.
+        /// Passes the signatures of the next message that have already been verified.
         fn checked(&mut self, _checks: Vec<Check>) = ();
-        /// Whether the origin of a committed entry has said since that it waits for no reply to it any more.
+        /// Whether the origin of a committed entry has reported that it no longer waits for the entry's
+        /// replies.
         fn is_answered(&self, _entry: &Entry) -> bool { false };
     }
 
@@ -184,7 +197,7 @@ capabilities! {
     trait Evidence {
         /// The proofs that this replica holds: the faulty replica, the kind of proof, and its bytes.
         fn evidence(&self) -> Vec<(NodeId, &'static str, Body)> = Vec::new();
-        /// Takes back a proof that was stored before a restart. The core verifies it again.
+        /// Restores a proof that was stored before a restart. The core verifies it again.
         fn restore_evidence(&mut self, _proof: &Body) = ();
     }
 
@@ -197,7 +210,8 @@ capabilities! {
         fn read_leased(&mut self, now: Instant, id: u64, out: &mut Outbox) = self.step(now, Input::Read { id }, out);
         /// Whether to call `serve_leased` before `settle`.
         fn needs_read_clock(&self) -> bool = false;
-        /// Makes the promise that the leader has asked for. If `may_lease`, also answers the reads that the own lease covers, and renews it.
+        /// Makes the promise that the leader has asked for. If `may_lease` is set, it also answers the reads
+        /// that this replica's lease covers, and renews the lease.
         fn serve_leased(&mut self, _clock: ReadClock, _may_lease: bool, _counts: &mut LeaseCounts, _out: &mut Outbox) = ();
     }
 
@@ -209,7 +223,7 @@ capabilities! {
 }
 
 /// Implements `ProtocolExt` for each core from the traits that the registry lists for it.
-macro_rules! derive_lead {
+macro_rules! derive_protocol_ext {
     ($($(#[$doc:meta])* $name:ident($core:ty): [$($capability:ident),+],)+) => {
         $(impl ProtocolExt<<$core as Protocol>::Message> for $core {
             #[inline]
@@ -220,4 +234,4 @@ macro_rules! derive_lead {
         })+
     };
 }
-with_protocols!(derive_lead);
+with_protocols!(derive_protocol_ext);

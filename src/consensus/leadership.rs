@@ -1,13 +1,10 @@
-//! What Raft and Multi-Paxos share about who leads when a node hosts thousands of groups.
+//! The leader election logic that Raft and Multi-Paxos share, so that a node can host thousands of groups.
 //!
-//! [`Pacing`]: when a node fails, all groups that it led need an election at once. The survivors then answer slowly, and fixed timeouts
-//! would turn every slow answer into another election. So the first campaigns are spread over time, and timeouts grow with each failure.
+//! [`Pacing`]: when a node fails, all groups that it led need an election at once. The survivors then answer slowly, and fixed timeouts would turn every slow answer into another election. So the first campaigns are spread over time, and timeouts grow with each failure.
 //!
-//! [`Placement`]: leadership returns to the preferred member, so that the leaders stay spread over the nodes. That member asks for the
-//! transfer, because only it knows whether its disk has space and its store has caught up.
+//! [`Placement`]: leadership returns to the preferred member, so that the leaders stay spread over the nodes. That member asks for the transfer with a *claim*, because only it knows whether its disk has space and its store has caught up.
 //!
-//! [`Renewal`]: delayed messages can leave one member in a later term than a leader that a majority still follows. That member cannot
-//! follow the leader, so the term must rise. The leader runs for the next term itself, instead of stepping down for an open election.
+//! [`Renewal`]: delayed messages can leave one member in a later term than a leader that a majority still follows. That member cannot follow the leader, so the term must rise. The leader runs for the next term itself, instead of stepping down for an open election.
 
 use super::raft::Options;
 use quorate_core::base::{Instant, NodeId, NodeSet, Prng, Term};
@@ -15,7 +12,7 @@ use std::time::Duration;
 
 /// Timeouts double at most this many times.
 const DOUBLINGS_MAX: u32 = 4;
-/// The doublings with which a follower wakes for an event that probably wakes many groups.
+/// How often a follower's timeouts are doubled when it is woken by an event that probably wakes many groups.
 const DOUBLINGS_UNDER_LOAD: u32 = 2;
 
 // The following are multiples of `Options::election_max`.
@@ -24,7 +21,7 @@ const DOUBLINGS_UNDER_LOAD: u32 = 2;
 const BACKOFF_LASTS: u32 = 2 << DOUBLINGS_MAX;
 /// The first campaigns of idle groups are spread over this long.
 const SPREAD: u32 = 4;
-/// The head start of a preferred leader that is linked.
+/// The head start of a preferred leader to which this replica is connected.
 const HEAD_START: u32 = 3;
 /// A leader with links to a majority steps down after this long without answers, at the earliest.
 const LINKED_QUORUM_TIMEOUT: u32 = 8;
@@ -43,16 +40,16 @@ pub(super) fn draw(prng: &mut Prng, limit: Duration) -> Duration {
     Duration::from_nanos(prng.below(limit.as_nanos() as u64))
 }
 
-/// What decides how soon a replica first campaigns. The first that applies counts.
+/// The situation that decides how soon a replica first campaigns. The first variant that applies is used.
 #[derive(Clone, Copy)]
 pub(super) enum Preference {
-    /// It is the preferred leader.
+    /// This replica is the preferred leader.
     Own,
     /// A request waits.
     Busy,
-    /// Its host reports no links.
+    /// The core's driver does not report which peers are connected.
     NoLinks,
-    /// It has a link to the preferred leader.
+    /// This replica is connected to the preferred leader.
     Linked,
     Nobody,
 }
@@ -81,11 +78,12 @@ impl Pacing {
     fn doublings(&self, now: Instant) -> u32 {
         if now < self.until { self.doublings } else { 0 }
     }
-    /// An election begins, here or elsewhere.
+    /// Doubles the timeouts, because this or another replica has begun an election.
     pub fn back_off(&mut self, now: Instant, options: &Options) {
         self.raise(now, self.doublings(now) + 1, options);
     }
-    /// The leader may be slow to answer, because the same event wakes its other groups.
+    /// Lengthens the timeouts, because the leader may be slow to answer while the same event wakes its other
+    /// groups.
     pub fn expect_load(&mut self, now: Instant, options: &Options) {
         self.raise(now, DOUBLINGS_UNDER_LOAD, options);
     }
@@ -93,7 +91,8 @@ impl Pacing {
         self.doublings = doublings.clamp(self.doublings(now), DOUBLINGS_MAX);
         self.until = now.after(options.election_max * BACKOFF_LASTS);
     }
-    /// Starts afresh, and returns the delay of a first campaign. `timeout` is the usual election timeout.
+    /// Resets the back-off, and returns the delay of a first campaign. `timeout` is the usual election
+    /// timeout.
     pub fn defer(
         &mut self,
         preference: Preference,
@@ -134,7 +133,8 @@ impl Renewal {
     pub fn may_confirm(&self, follower: NodeId, heard: Instant, now: Instant, options: &Options) -> bool {
         !self.ahead.contains(follower) && now.since(heard) < options.election_min
     }
-    /// Whether it has answered well after the later term was seen. Earlier answers may have waited while the leader was paused.
+    /// Whether the follower has answered well after the later term was seen. Earlier answers may have been
+    /// queued while the leader was paused.
     pub fn has_confirmed(&self, follower: NodeId, heard: Instant, options: &Options) -> bool {
         !self.ahead.contains(follower) && self.since.after(options.heartbeat / 2) < heard
     }
@@ -144,7 +144,7 @@ impl Renewal {
     }
 }
 
-/// Which member should lead, and this replica's efforts to become it.
+/// The preferred leader, and this replica's claims to leadership if it is that member.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Placement {
     /// Which of the voters with data is preferred, counted from the lowest id.
@@ -152,9 +152,10 @@ pub(super) struct Placement {
     preferred: Option<NodeId>,
     /// The term whose leader an operator chose.
     pinned: Option<Term>,
-    /// Running while this replica is the preferred member and could take over.
+    /// When to claim leadership next. It is set while this replica is the preferred member and could take
+    /// over.
     claim_at: Option<Instant>,
-    /// Claims since it last led for `STABLE_AFTER`.
+    /// The number of claims since this replica last led for `STABLE_AFTER`.
     claims: u32,
     leads_since: Option<Instant>,
 }
@@ -181,11 +182,13 @@ impl Placement {
     pub fn is_pinned(&self, term: Term) -> bool {
         self.pinned == Some(term)
     }
-    /// This replica is behind, or its leader or the link to it has changed.
+    /// Restarts the wait before a claim, because this replica is behind, or because its leader or the link to
+    /// the leader has changed.
     pub fn restart_wait(&mut self) {
         self.claim_at = None;
     }
-    /// Runs the wait at the end of the preferred member's burst. Returns whether it asks the leader for a transfer now.
+    /// Updates the claim timer. The preferred member calls it at the end of each turn. Returns whether to ask
+    /// the leader for a transfer now.
     pub fn is_claim_due(&mut self, now: Instant, leads: bool, could_lead: bool, prng: &mut Prng) -> bool {
         if leads {
             self.leads_since.get_or_insert(now);

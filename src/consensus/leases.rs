@@ -1,4 +1,5 @@
-//! What a host and a core tell each other about leader leases. A protocol with leases implements `ext::Leases`.
+//! The values about leader leases that a protocol core and its driver exchange. A protocol with leases
+//! implements `ext::Leases`.
 
 use quorate_core::base::Instant;
 use quorate_core::base::canary::{self, Canary};
@@ -7,7 +8,8 @@ use std::time::Duration;
 /// A reading of the monotonic clock on which a read may rely.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadClock {
-    /// Read after the reads and messages of the burst have arrived, so that it includes any pause of the process before then.
+    /// The time, read after this turn's reads and messages have arrived, so that it includes any earlier
+    /// pause of the process.
     pub now: Instant,
     /// The clock may have stood still before this instant, for example in a suspend. An interval that begins earlier proves nothing.
     pub trusted_since: Instant,

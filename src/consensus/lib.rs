@@ -77,8 +77,8 @@ pub enum Input<M> {
         /// This node's wall clock. The entry's timestamp is the later of this and the previous entry's timestamp.
         clock: Stamp,
     },
-    /// A client's batch has been sent to the leader, which must order it soon. An operator's reconfiguration request also arrives this way,
-    /// and is ignored unless [`ProtocolExt::judge`] finds it valid.
+    /// A client's batch has been sent to the leader, which must order it soon. An operator's reconfiguration
+    /// request also arrives this way, and is ignored unless [`ProtocolExt::validate_reconfig`] accepts it.
     Request {
         /// The node that reports the batch. For the batches of this node's clients, that is this node.
         from: NodeId,

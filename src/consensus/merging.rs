@@ -1,12 +1,16 @@
-//! What a node exchanges with a core whose replicas merge their writes (`Capabilities::is_eventual`). No common log can order a change of
-//! members there, so the node passes on what the catalog says.
+//! The values that a node exchanges with the core of an eventually consistent group
+//! (`Capabilities::is_eventual`).
+//!
+//! Such a group has no common log that could order a change of members, so the node passes on the members
+//! that the catalog lists. A *move* is such a change in progress, and a *host* is a node that holds a
+//! replica.
 
 use quorate_core::base::{NodeId, NodeSet, Slot, Stamp};
 
 /// The replicas of a group.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Hosts {
-    /// Rises with every change of the other fields. It is 0 for the initial members.
+    /// Increases with every change of the other fields. It is 0 for the initial members.
     pub epoch: u64,
     /// The position of each replica and the generation of its id, including those that join or leave.
     pub replicas: Vec<(NodeId, u32)>,
@@ -14,7 +18,7 @@ pub struct Hosts {
     pub current: NodeSet,
     /// The members once the move in progress, if any, has ended.
     pub goal: NodeSet,
-    /// The positions that had been left when the last move ended.
+    /// The positions whose holders had left when the last move ended.
     pub retired: NodeSet,
 }
 
@@ -33,12 +37,13 @@ impl Hosts {
 /// The log's time waits for clocks that are at most this far behind it.
 const CLOCK_JITTER_MS: u64 = 1000;
 
-/// What the clocks of a majority of the nodes say. One wrong clock cannot move the true time outside these bounds.
+/// Bounds on the true time, from the clocks of a majority of the nodes. One wrong clock cannot move the true
+/// time outside them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TimeBounds {
     /// A majority has reached this time.
     pub earliest: Stamp,
-    /// A majority has not passed this one.
+    /// A majority has not passed this time.
     pub latest: Stamp,
 }
 
@@ -49,13 +54,13 @@ impl TimeBounds {
     }
 }
 
-/// Who answers the clients of a replica's node.
+/// Which replica answers the clients of this node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Service {
-    /// The replica knows once it has replayed its log.
+    /// Not known until the replica has replayed its log.
     #[default]
     Undecided,
-    /// The replica.
+    /// This node's own replica.
     Local,
     /// Another member, because this one is joining or leaving.
     Forwarded,
@@ -76,14 +81,14 @@ pub enum Obstacle {
     Leaver(NodeId),
 }
 
-/// How far a replica's writes have spread, as far as it has heard since its start.
+/// How far a replica's writes have spread, according to the reports that it has received since it started.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Replication {
-    /// The end of its log.
+    /// The last slot of the replica's log.
     pub last: Slot,
     /// The last slot that `written` includes.
     pub applied: Slot,
-    /// The counter of its own last write.
+    /// The counter of the replica's last own write.
     pub written: u64,
     /// For each peer, up to which counter it has made this replica's writes durable.
     pub copied: Vec<u64>,
@@ -91,8 +96,8 @@ pub struct Replication {
     pub unshared: u64,
     /// The peers that have reported writes which this replica lacks.
     pub missing_from: NodeSet,
-    /// Who answers the node's clients.
+    /// Which replica answers the node's clients.
     pub service: Service,
-    /// It is no host any more, and a host has all its writes.
+    /// Whether the replica has been removed, and a remaining host has all its writes.
     pub has_handed_over: bool,
 }

@@ -1,6 +1,10 @@
-//! Writes and reads a group's log records without a core, for commands that make a new cluster from old data.
+//! Writes and reads a group's log records without a protocol core, for commands that make a new cluster from
+//! old data.
 //!
-//! [`seed_position`] and [`seed_records`] make a group begin at a snapshot. [`LogTail`] finds the entries that one replica's log holds.
+//! [`seed_position`] and [`seed_records`] make a group begin at a snapshot. [`LogTail`] finds the entries
+//! that one replica's log holds. An *era* is the period in which a group runs one protocol. The *overlay* is
+//! the PBFT group among the regions of the hierarchical protocol, whose records are stored in each region's
+//! Raft log.
 
 use super::pbft::READ_LANE;
 use super::registry::Settings;
@@ -18,18 +22,20 @@ pub fn seed_position(protocol: ProtocolKind, settings: &Settings) -> (Slot, Term
     }
 }
 
-/// The same for a group that switches to `protocol` with the members of `epoch`: a number that the slot must be a multiple of, and the term.
+/// Like `seed_position`, for a group that switches to `protocol` with the members of `epoch`. Returns a
+/// number of which the slot must be a multiple, and the term.
 pub fn era_position(protocol: ProtocolKind, settings: &Settings, epoch: u64) -> (u64, Term) {
     let (slot, term) = seed_position(protocol, settings);
     (slot.0, if protocol == ProtocolKind::HoneyBadger { Term(honeybadger::first_epoch(epoch)) } else { term })
 }
 
-/// The log of a replica that has that snapshot, whose state has `digest`. With it, a replica that lacks the snapshot refuses to start.
+/// Returns the log records of a replica that starts from the snapshot `id`, whose state has `digest`. With
+/// this log, a replica that lacks the snapshot refuses to start.
 pub fn seed_records(protocol: ProtocolKind, id: SnapshotId, digest: Digest) -> Vec<Record> {
     let SnapshotId { group, slot, term, stamp } = id;
     let first = match protocol {
         ProtocolKind::Raft | ProtocolKind::Eventual => Record::Vote { group, term, vote: None },
-        // The floor is the overlay's, and its slot is no position of the regional log.
+        // The compaction point belongs to the overlay. Its slot is not a position in the regional log.
         ProtocolKind::Hierarchical => {
             return hierarchical::seed_entries(group, seed_records(ProtocolKind::Pbft, id, digest));
         }
@@ -45,13 +51,14 @@ pub fn seed_records(protocol: ProtocolKind, id: SnapshotId, digest: Digest) -> V
             Record::HoneyBadger { group, note }
         }
     };
-    // After a switch a member may lack the snapshot. HoneyBadger certifies and offers a snapshot only if it lies above the floor.
+    // After a protocol switch a member may lack the snapshot. HoneyBadger certifies and offers a snapshot
+    // only if it lies above the compaction point.
     let is_uncertified = protocol == ProtocolKind::HoneyBadger && 0 < honeybadger::membership_epoch(term.0);
     let slot = Slot(slot.0 - u64::from(is_uncertified));
     vec![first, Record::Compaction { group, slot, term, stamp, reset: false }]
 }
 
-/// The same for a replica that begins an era at that snapshot.
+/// Like `seed_records`, for a replica that begins an era at the snapshot.
 pub fn era_records(protocol: ProtocolKind, id: SnapshotId, digest: Digest) -> Vec<Record> {
     match protocol {
         // Nodes without the snapshot may be a majority of their region, so its log must begin empty on all nodes.
@@ -60,7 +67,7 @@ pub fn era_records(protocol: ProtocolKind, id: SnapshotId, digest: Digest) -> Ve
     }
 }
 
-/// A record that only shows a restart that the log exists.
+/// Returns a record whose only purpose is to show after a restart that the log exists.
 pub fn empty_log(group: GroupId) -> Record {
     Record::Compaction { group, slot: Slot::ZERO, term: Term::ZERO, stamp: Stamp::ZERO, reset: false }
 }
@@ -80,7 +87,7 @@ struct Candidates {
     values: Vec<(Digest, Entry)>,
     /// The committed value, or else the one that was accepted last.
     chosen: Digest,
-    /// The ballot or the view in which it was accepted.
+    /// The ballot or the view in which that value was accepted.
     round: u64,
     is_committed: bool,
 }
@@ -97,7 +104,7 @@ pub struct Continuation {
 }
 
 impl LogTail {
-    /// Takes the group's next record, in the order of writing.
+    /// Adds the group's next record. Records must come in the order in which they were written.
     pub fn record(&mut self, record: Record) {
         let round = match &record {
             Record::Pbft { note: Note::PrePrepared { view, entry }, .. } => Some((entry.slot, view.0)),
@@ -148,7 +155,7 @@ impl LogTail {
         }
     }
 
-    /// The body of the last record, which was of this slot, is damaged.
+    /// Discards the value that the last record has added at `slot`, because its body is damaged.
     pub fn lose_body(&mut self, slot: Slot) {
         self.slots.get_mut(&slot).and_then(|candidates| candidates.values.pop());
     }
@@ -179,7 +186,8 @@ impl LogTail {
         overlay
     }
 
-    /// Which of several replicas' logs of one era continues `snapshot` best: its index, and its entries. Logs that begin later are skipped.
+    /// Chooses, among several replicas' logs of one era, the one that continues `snapshot` best. Returns its
+    /// index and its entries. Logs that begin after the snapshot are skipped.
     pub fn best_after(
         logs: &[&LogTail],
         protocol: ProtocolKind,
@@ -223,7 +231,8 @@ impl LogTail {
         let mut found = Continuation::default();
         // HoneyBadger logs only decided entries, and the store gets a reconfiguration request with another term than the logged one.
         let cannot_conflict = self.recorded.is_some() || protocol == ProtocolKind::HoneyBadger;
-        // A crash can come between the installation of a snapshot and the record that voids a conflicting log.
+        // A crash can occur between the installation of a snapshot and the record that discards a conflicting
+        // log.
         if cannot_conflict || entry_at(snapshot.slot).is_none_or(|entry| entry.term == snapshot.term) {
             found.entries = (snapshot.slot.0 + 1..).map_while(|slot| entry_at(Slot(slot))).collect();
             let later = || self.slots.range(snapshot.slot.next()..).map(|(_, candidates)| candidates);

@@ -1,11 +1,14 @@
-//! What a core asks of the outside: one lane a room. Data, not a trait: drained lane by lane, compared with `assert_eq!` in tests.
+//! [`Outbox`]: the output of a protocol core, with one queue per destination. It is plain data and not a trait, so the driver drains it queue by queue, and tests compare it with `assert_eq!`.
+//!
+//! Each log record gets a *ticket*, an increasing sequence number by which the log reports durability. A
+//! *slot* is a log index, and the *store* applies committed entries.
 
 use super::bft::FaultProof;
 use quorate_core::base::{Body, GroupId, Instant, JobId, NodeId, Slot, Stamp, Term, Ticket, View};
 use quorate_core::wire::hop::Certified;
 use quorate_core::wire::{Batch, Entry, Message, Record};
 
-/// Whom a message is for.
+/// The recipients of a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Target {
     /// The given peer only.
@@ -14,45 +17,41 @@ pub enum Target {
     Others,
 }
 
-/// A message that wants to leave.
+/// An outgoing message.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Send {
-    /// The group it is about.
     pub group: GroupId,
-    /// The message's destination.
     pub to: Target,
-    /// The write that this message speaks of: it must not leave before that write is durable.
+    /// The log write that this message depends on. The message must not be sent before that write is durable.
     pub after: Option<Ticket>,
-    /// The message to send.
     pub message: Message,
 }
 
-/// A slot whose content is decided. Dense and rising within a group.
+/// A committed entry. Within a group, commits have consecutive slots.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Commit {
-    /// The group that this belongs to.
     pub group: GroupId,
     /// The decided entry; its `slot` is one above the previous commit's.
     pub entry: Entry,
 }
 
-/// A misdeed of a peer. Counted, evidence kept; never an error of ours.
+/// A protocol violation by a peer. The driver counts it and keeps the evidence. It is never an error of this
+/// replica.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Fault {
     /// The group in which the violation occurred.
     pub group: GroupId,
     /// The peer that violated the protocol.
     pub peer: NodeId,
-    /// The kind of violation.
     pub kind: FaultKind,
 }
 
-/// Kinds of misdeeds, with the numbers that were compared.
+/// The kinds of protocol violations, with the values that were compared.
 #[derive(Clone, Debug, PartialEq)]
 pub enum FaultKind {
     /// A message of a protocol that the group does not run.
     OtherProtocol,
-    /// A message from a node that is no member of the group.
+    /// A message from a node that is not a member of the group.
     NotMember,
     /// Two leaders in one term.
     SecondLeader {
@@ -70,41 +69,42 @@ pub enum FaultKind {
     AcknowledgesUnsent {
         /// The slot that the peer acknowledged.
         slot: Slot,
-        /// The last that could have been sent.
+        /// The last slot that could have been sent.
         last: Slot,
     },
-    /// Entries that are not consecutive, or whose terms fall.
+    /// Entries that are not consecutive, or whose terms decrease.
     Disordered {
-        /// The slot where it shows.
+        /// The first offending slot.
         slot: Slot,
     },
-    /// A node assigns slots in a view that is not its own.
+    /// A node assigns slots in a view of which it is not the primary.
     NotPrimary {
         /// The view that the message names.
         view: View,
     },
-    /// Something that must be signed and is not, or by another.
+    /// A required signature is missing or is by the wrong key.
     BadSignature,
-    /// A primary's stamp is too far ahead of this node's clock.
+    /// A primary's timestamp is too far ahead of this node's clock.
     StampAhead {
         /// The timestamp that the primary assigned.
         stamp: Stamp,
         /// This node's wall clock at that moment.
         clock: Stamp,
     },
-    /// A primary's stamp is below its predecessor's.
+    /// A primary's timestamp is below that of the previous entry.
     StampFalls {
-        /// The slot where it shows.
+        /// The offending slot.
         slot: Slot,
     },
-    /// A primary's bound on memory is not the one that the group has agreed on.
+    /// A primary's memory limit is not the one that the group has agreed on.
     OtherBound {
-        /// The slot where it shows.
+        /// The offending slot.
         slot: Slot,
     },
-    /// Much more than others say, and to no purpose. The host is asked to do without its link for a while.
+    /// A peer sends far more useless messages than the others. The driver is asked to block its connection
+    /// for a while.
     Floods {
-        /// When it is heard again.
+        /// When the block ends.
         until: Instant,
     },
     /// A vote or checkpoint that differs from an earlier one of the same node.
@@ -112,7 +112,7 @@ pub enum FaultKind {
         /// The slot of the conflicting statements.
         slot: Slot,
     },
-    /// Two signed words of one node in one place.
+    /// Two conflicting statements that one node has signed for the same view and slot.
     Equivocates {
         /// The view that the message names.
         view: View,
@@ -129,7 +129,7 @@ pub enum FaultKind {
         /// The view that the message names.
         view: View,
     },
-    /// It accuses another without proof.
+    /// A peer accuses another replica without a valid proof.
     Slanders,
     /// A transferred state that is not the certified one.
     PoisonedState {
@@ -141,7 +141,7 @@ pub enum FaultKind {
         /// The slot at which the digests differ.
         slot: Slot,
     },
-    /// A piece of a snapshot that does not fit what came before.
+    /// A snapshot chunk that does not continue the earlier chunks.
     BadPiece {
         /// The chunk's offset, in bytes.
         offset: u64,
@@ -162,10 +162,9 @@ pub enum FaultKind {
     ConflictingSteps,
 }
 
-/// Reads whose slot is known: answer them from the store once it has applied `slot`.
+/// Reads whose read index is known. The store answers them once it has applied `slot`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReadAt {
-    /// The group that this belongs to.
     pub group: GroupId,
     /// The id of `Input::Read`.
     pub id: u64,
@@ -173,67 +172,64 @@ pub struct ReadAt {
     pub slot: Slot,
 }
 
-/// The store's digest is wanted as it is after `slot`, the newest committed; the answer is `Input::Digested`.
+/// A request for the digest of the store's state after `slot`, the newest committed slot. The answer is
+/// `Input::Digested`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DigestAt {
-    /// The group that this belongs to.
     pub group: GroupId,
     /// The slot after which the digest is taken.
     pub slot: Slot,
-    /// The state at this slot is to be kept as a snapshot too.
+    /// Whether the store must also take a snapshot of this state.
     pub keep: bool,
 }
 
-/// Something to be read from disk for the core; the answer is `Input::Fetched`.
+/// An asynchronous disk read for the core. The answer is `Input::Fetched`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiskRead {
-    /// The group that this belongs to.
     pub group: GroupId,
     /// Identifies the request; the answer repeats it.
     pub job: JobId,
-    /// What to read from disk.
     pub fetch: Fetch,
 }
 
-/// What a core may want from disk.
+/// The data that a core can read from disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fetch {
-    /// Entries of the log from `from` on, at most `count` and `bytes` (but at least one).
+    /// Log entries from `from` on, within the limits `count` and `bytes`. At least one entry is returned.
     Entries {
         /// The first slot to read.
         from: Slot,
         /// The maximum number of entries to return.
         count: usize,
-        /// Most bytes of bodies.
+        /// The maximum total size of the bodies, in bytes.
         bytes: usize,
     },
-    /// A piece of the newest durable snapshot of the store.
+    /// A chunk of a durable snapshot of the store.
     Chunk {
-        /// Which snapshot; `None` for the newest.
+        /// The snapshot's last slot, or `None` for the newest snapshot.
         slot: Option<Slot>,
-        /// Where the piece begins, in bytes.
+        /// The chunk's offset, in bytes.
         offset: u64,
         /// The maximum size of the chunk, in bytes.
         bytes: usize,
     },
-    /// A piece of the outline of a durable snapshot, or of some of its ranges.
+    /// A chunk of a durable snapshot's manifest (the digests of its ranges), or of some of its ranges.
     Ranges {
         /// The last slot of the snapshot.
         slot: Slot,
-        /// Their numbers, 32 bits each, little endian; none for the outline.
+        /// The numbers of the ranges, as little-endian 32-bit integers. Empty to read the manifest.
         ranges: Body,
-        /// Where the piece begins, in bytes of what is wanted.
+        /// The chunk's byte offset within the requested data.
         offset: u64,
         /// The maximum size of the chunk, in bytes.
         bytes: usize,
     },
 }
 
-/// A piece of a leader's snapshot, for the store to keep and, when whole and verified, to become its state.
-/// The answer to the last piece is `Input::Installed`.
+/// A received chunk of another replica's snapshot. Once the snapshot is complete and verified, it replaces
+/// the store's state. The answer to the last chunk is `Input::Installed`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Install {
-    /// The group that this belongs to.
     pub group: GroupId,
     /// The snapshot's last slot.
     pub slot: Slot,
@@ -241,31 +237,31 @@ pub struct Install {
     pub term: Term,
     /// The timestamp of the entry at `slot`.
     pub stamp: Stamp,
-    /// Where the piece begins, in bytes. 0 starts anew; otherwise it joins the previous piece.
+    /// The chunk's offset, in bytes. An offset of 0 restarts the transfer. Any other chunk continues the
+    /// previous one.
     pub offset: u64,
     /// The snapshot's whole size in bytes.
     pub total: u64,
     /// The chunk's bytes.
     pub body: Body,
-    /// Where the state is certified and the source not trusted: of what it is a piece.
+    /// If the source is not trusted: the certified digest against which the chunk is verified, and the ranges
+    /// that the chunk belongs to.
     pub certified: Option<Certified>,
 }
 
-/// Something that this core certainly did not append.
+/// A request that this core has refused, and has certainly not appended.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Refusal {
-    /// The group that this belongs to.
     pub group: GroupId,
     /// The batch or reads that were refused.
     pub what: Refused,
-    /// The reason for the refusal.
     pub why: RefusalKind,
 }
 
 /// A request that a core has refused.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Refused {
-    /// A batch, of whatever origin.
+    /// A batch from any origin.
     Batch(Batch),
     /// The reads of `Input::Read`.
     Reads {
@@ -274,53 +270,53 @@ pub enum Refused {
     },
 }
 
-/// Why it was refused.
+/// Why a request was refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RefusalKind {
-    /// This core does not lead; ask `leader`, if known.
+    /// This replica is not the leader. Retry at `leader`, if one is known.
     NotLeader {
-        /// Who leads, as far as is known.
+        /// The leader, if one is known.
         leader: Option<NodeId>,
     },
     /// Leadership is being handed over.
     Draining,
-    /// More is in flight than `limits` allow.
+    /// More requests are in flight than `limits` allow.
     Overloaded,
-    /// Its origin, a native client, must sign it.
+    /// The batch's origin, a native client, must sign it.
     Unsigned,
-    /// There is nothing to do: it is being ordered already, or nobody could believe that it is what it says.
+    /// The batch is ignored, because it is already being ordered or cannot be authenticated.
     Void,
 }
 
-/// The lanes. One an engine shard, reused for ever.
+/// The output queues. Each shard has one outbox, which it reuses for all its groups and turns.
 #[derive(Clone, Default)]
 pub struct Outbox {
     group: GroupId,
-    /// To the gate, then `auth::seal`, then `net`.
+    /// Outgoing messages. Each waits until its ticket is durable, and then goes to `auth::seal` and `net`.
     pub sends: Vec<Send>,
-    /// To the log, in this order.
+    /// Records for the log, to be written in this order.
     pub records: Vec<Record>,
     /// Committed entries for the store.
     pub commits: Vec<Commit>,
-    /// Protocol violations by peers, for the host to count.
+    /// Protocol violations by peers, for the driver to count.
     pub faults: Vec<Fault>,
     /// Evidence for the snapshot manager to persist.
     pub fault_proofs: Vec<FaultProof>,
     /// Reads for the store to answer.
     pub reads: Vec<ReadAt>,
-    /// To the store, each after the commit of its slot.
+    /// Digest requests for the store. Each must follow the commit of its slot.
     pub digests: Vec<DigestAt>,
-    /// To the log or the keeper of snapshots.
+    /// Disk reads for the log or the snapshot manager.
     pub ships: Vec<DiskRead>,
-    /// To the keeper of snapshots.
+    /// Received snapshot chunks for the snapshot manager.
     pub installs: Vec<Install>,
-    /// Back to the route.
+    /// Refused batches and reads, for the node's request routing.
     pub refuse: Vec<Refusal>,
     last_ticket: Ticket,
 }
 
 impl Outbox {
-    /// Says whose lanes these are until the next call.
+    /// Sets the group to which all output belongs until the next call.
     pub fn enter(&mut self, group: GroupId) {
         self.group = group;
     }
@@ -328,16 +324,17 @@ impl Outbox {
     pub(crate) fn group(&self) -> GroupId {
         self.group
     }
-    /// A message that speaks of nothing unwritten.
+    /// Queues a message that does not depend on any pending write.
     pub(crate) fn send(&mut self, to: Target, message: impl Into<Message>) {
         self.sends.push(Send { group: self.group, to, after: None, message: message.into() });
     }
-    /// A message that must not leave before `ticket` is durable.
+    /// Queues a message that must not be sent before `ticket` is durable.
     pub(crate) fn send_after(&mut self, ticket: Ticket, to: Target, message: impl Into<Message>) {
         assert!(ticket <= self.last_ticket);
         self.sends.push(Send { group: self.group, to, after: Some(ticket), message: message.into() });
     }
-    /// Something to be written; what speaks of it waits for the ticket.
+    /// Queues a record for the log, and returns its ticket. Messages that depend on the record must wait for
+    /// that ticket.
     pub fn append(&mut self, record: Record) -> Ticket {
         self.records.push(record);
         self.last_ticket.0 += 1;
@@ -347,31 +344,31 @@ impl Outbox {
     pub fn last_ticket(&self) -> Ticket {
         self.last_ticket
     }
-    /// A slot is decided.
+    /// Passes a committed entry to the store.
     pub fn commit(&mut self, entry: Entry) {
         self.commits.push(Commit { group: self.group, entry });
     }
-    /// A peer misbehaved.
+    /// Reports a protocol violation by `peer`.
     pub(crate) fn fault(&mut self, peer: NodeId, kind: FaultKind) {
         self.faults.push(Fault { group: self.group, peer, kind });
     }
-    /// There is proof that a replica lies.
+    /// Reports proof that a replica is Byzantine.
     pub(crate) fn report_proof(&mut self, proof: FaultProof) {
         self.fault_proofs.push(proof);
     }
-    /// Reads may be answered at `slot`.
+    /// Reports that the reads `id` have the read index `slot`.
     pub fn read_at(&mut self, id: u64, slot: Slot) {
         self.reads.push(ReadAt { group: self.group, id, slot });
     }
-    /// The store's digest is wanted after `slot`, and perhaps a snapshot.
+    /// Requests the store's digest after `slot`, and with `keep` also a snapshot.
     pub(crate) fn digest(&mut self, slot: Slot, keep: bool) {
         self.digests.push(DigestAt { group: self.group, slot, keep });
     }
-    /// Something is wanted from disk.
+    /// Requests an asynchronous disk read.
     pub(crate) fn ship(&mut self, job: JobId, fetch: Fetch) {
         self.ships.push(DiskRead { group: self.group, job, fetch });
     }
-    /// A piece of a snapshot is to be kept.
+    /// Passes a received snapshot chunk to the snapshot manager.
     pub(crate) fn install(
         &mut self,
         slot: Slot,
@@ -384,7 +381,8 @@ impl Outbox {
         let (group, certified) = (self.group, None);
         self.installs.push(Install { group, slot, term, stamp, offset, total, body, certified });
     }
-    /// A piece of the outline or of ranges of a state that is believed only if it has a certified digest.
+    /// Like `install`, for a chunk of the manifest or of ranges of a state that is accepted only if it
+    /// matches its certified digest.
     pub(crate) fn install_certified(
         &mut self,
         slot: Slot,
@@ -397,7 +395,7 @@ impl Outbox {
         let (group, term, certified) = (self.group, Term::ZERO, Some(certified));
         self.installs.push(Install { group, slot, term, stamp, offset, total, body, certified });
     }
-    /// Something was certainly not appended.
+    /// Reports a refused request, which has certainly not been appended.
     pub fn refuse(&mut self, what: Refused, why: RefusalKind) {
         self.refuse.push(Refusal { group: self.group, what, why });
     }

@@ -1,15 +1,15 @@
-//! Why an operator's amendment is not taken: values, limits and cures for whoever made it.
+//! [`ReconfigError`]: why an operator's reconfiguration request is rejected. Each message states the values, the limit and the remedy.
 
 use quorate_core::base::{NodeId, Slot};
 use quorate_core::crypto::ClusterId;
 
-/// Why a replica does not have an amendment ordered.
+/// Why a replica refuses to order a reconfiguration request.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReconfigError {
-    /// Another protocol's group.
+    /// The group's protocol has fixed members.
     #[error("this protocol does not support reconfiguration; its members are fixed at `init`")]
     Fixed,
-    /// The replica stands by.
+    /// This replica is not a member in the current epoch.
     #[error("this node is not a member in epoch {epoch}; send the request to a member")]
     NoMember {
         /// The current epoch.
@@ -18,7 +18,7 @@ pub enum ReconfigError {
     /// The request cannot be decoded, or describes no valid membership.
     #[error("the reconfiguration request is malformed; use `quorate ctl` from the same release as the nodes")]
     Malformed,
-    /// Made for another cluster.
+    /// The request is for another cluster.
     #[error(
         "the request is for cluster {found}, but this is cluster {known}; use this cluster's configuration"
     )]
@@ -28,7 +28,7 @@ pub enum ReconfigError {
         /// The id of this cluster.
         known: ClusterId,
     },
-    /// Made for another time.
+    /// The request is not for the next epoch.
     #[error("the request is for epoch {found}, but the cluster is in epoch {known} and the next is {}; run the command again", known + 1)]
     Epoch {
         /// The epoch that the request would begin.
@@ -36,25 +36,25 @@ pub enum ReconfigError {
         /// The current epoch.
         known: u64,
     },
-    /// Made for a group that is tuned otherwise.
+    /// The request assumes another window or checkpoint interval than the group has.
     #[error("the request assumes a window of {} and a checkpoint interval of {}, but this cluster uses {} and {}; use `quorate ctl` from the same release as the nodes", found.0, found.1, known.0, known.1)]
     Pace {
-        /// Its window and distance of checkpoints.
+        /// The request's window and checkpoint interval.
         found: (u64, u64),
         /// The group's window and checkpoint interval.
         known: (u64, u64),
     },
-    /// Too few stay.
+    /// Too few of the current members would remain.
     #[error(
         "only {stay} current members would remain, but more than f = {faulty} must, so that a correct one holds the state; replace fewer at once"
     )]
     TooFewRemain {
-        /// Members of both epochs.
+        /// The number of members that belong to both epochs.
         stay: usize,
-        /// Of the next one may lie.
+        /// How many members of the next epoch may be Byzantine.
         faulty: usize,
     },
-    /// Too many come.
+    /// The group would have too many members.
     #[error(
         "{members} members are too many for a cluster created with a window of {window}: a new-view message would not fit in a log record; create a larger cluster"
     )]
@@ -64,7 +64,7 @@ pub enum ReconfigError {
         /// The group's window, in slots.
         window: u64,
     },
-    /// An id comes back.
+    /// A node id would be reused.
     #[error(
         "position {node} would go to a node whose id was used before, and ids cannot be reused; `quorate ctl members` shows the next free id"
     )]
@@ -72,13 +72,13 @@ pub enum ReconfigError {
         /// The position of the id that would be reused.
         node: NodeId,
     },
-    /// One at a time.
+    /// Another reconfiguration is in progress.
     #[error("another reconfiguration is in progress and takes effect after slot {boundary}; wait for it")]
     UnderWay {
         /// The last slot of the present epoch.
         boundary: Slot,
     },
-    /// Not the operator's.
+    /// The request is not signed with the operator's key.
     #[error(
         "the request is not signed with the operator key of epoch {epoch}; `quorate ctl members` shows that key"
     )]
@@ -113,17 +113,14 @@ pub enum ReconfigError {
     Behind {
         /// The member that is behind.
         node: NodeId,
-        /// The last slot that it has acknowledged.
+        /// The last slot that the member has acknowledged.
         matched: Slot,
-        /// The slot that it must reach.
+        /// The slot that the member must reach.
         needed: Slot,
     },
     /// A learner that is to vote does not answer.
     #[error("node {node} does not answer the leader; start it, and retry when it has caught up")]
-    Unreachable {
-        /// The learner.
-        node: NodeId,
-    },
+    Unreachable { node: NodeId },
     /// The group could not commit after the change.
     #[error(
         "the change would lose the quorum: {reachable} of {voters} voters would be reachable, and {needed} are needed; start or remove the unreachable voters first"
@@ -133,7 +130,7 @@ pub enum ReconfigError {
         reachable: usize,
         /// All voters.
         voters: usize,
-        /// Their majority.
+        /// The number of voters in a majority.
         needed: usize,
     },
     /// No voter would remain.
@@ -151,18 +148,12 @@ pub enum ReconfigError {
     },
     /// The protocol has no witnesses.
     #[error("node {node} would be a witness, but this protocol has none; add it as a member with data")]
-    NoWitnesses {
-        /// The witness.
-        node: NodeId,
-    },
+    NoWitnesses { node: NodeId },
     /// A member would gain or lose its state machine.
     #[error(
         "node {node} cannot change between a witness and a member with data; remove it and add a new node"
     )]
-    WitnessChanges {
-        /// The member.
-        node: NodeId,
-    },
+    WitnessChanges { node: NodeId },
 }
 
 impl ReconfigError {

@@ -11,7 +11,6 @@ use quorate_core::wire::{Entry, Message, Record};
 
 /// What a node knows at startup, apart from the log.
 pub struct Startup<'a> {
-    /// The cluster's id.
     pub cluster: ClusterId,
     /// The group to recover.
     pub group: GroupId,
@@ -44,11 +43,11 @@ pub struct Startup<'a> {
 pub(super) trait Registered: Protocol + Sized {
     /// The value of `group.protocol`. It is hashed into every data directory, so it never changes.
     const NAME: &'static str;
-    /// The name in messages for people.
+    /// The protocol's name in messages for operators.
     const TITLE: &'static str;
     /// What the node must know to host the protocol.
     const CAPABILITIES: Capabilities;
-    /// The state that the log's records add up to.
+    /// The state that is built up while the log's records are replayed.
     type Replay;
 
     /// Unwraps a message, unless it belongs to another protocol.
@@ -88,7 +87,7 @@ pub(super) trait Registered: Protocol + Sized {
     fn certificate_request(_epoch: u64) -> Option<Message> {
         None
     }
-    /// The epoch certificate in a replica's answer to that request.
+    /// Extracts the epoch certificate from a replica's answer to `certificate_request`.
     fn certificate_in(_message: &Message) -> Option<EpochCertificate> {
         None
     }

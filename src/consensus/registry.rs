@@ -64,9 +64,13 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// The settings of a class that was created at this feature level. Its members must agree on the slots of checkpoints and snapshots, so
-    /// only a class that has never had a member of an older release gets new ones. Its log grows with its quota only up to a limit, and PBFT
-    /// takes half as many checkpoints, so that the value of a busy key is hashed less often.
+    /// Adjusts the settings for a class (a key prefix with its protocol and members) that was created at this
+    /// feature level.
+    ///
+    /// A class's members must agree on the slots of checkpoints and snapshots, so only a class that has never
+    /// had a member of an older release gets the newer sizes. With those, the log grows with the memory quota
+    /// only up to a limit, and PBFT takes half as many checkpoints, so that the value of a busy key is hashed
+    /// less often.
     #[must_use]
     pub fn of_class(mut self, protocol: ProtocolKind, level: u64) -> Settings {
         let usual = match protocol {
@@ -93,10 +97,10 @@ macro_rules! declare {
         impl ProtocolKind {
             /// Every protocol, in the order of the registry.
             pub const ALL: [ProtocolKind; [$(<$core>::NAME),+].len()] = [$(ProtocolKind::$name),+];
-            /// Their names, in the same order.
+            /// The protocols' names, in the order of `ALL`.
             pub const NAMES: [&'static str; Self::ALL.len()] = [$(<$core>::NAME),+];
 
-            /// The name in messages for people.
+            /// Returns the protocol's name in messages for operators.
             pub const fn title(self) -> &'static str {
                 match self { $(Self::$name => <$core>::TITLE,)+ }
             }
@@ -121,7 +125,7 @@ macro_rules! declare {
             pub fn certificate_request(self, epoch: u64) -> Option<Message> {
                 match self { $(Self::$name => <$core>::certificate_request(epoch),)+ }
             }
-            /// The epoch certificate in a replica's answer to that request.
+            /// Extracts the epoch certificate from a replica's answer to `certificate_request`.
             pub fn certificate_in(self, message: &Message) -> Option<EpochCertificate> {
                 match self { $(Self::$name => <$core>::certificate_in(message),)+ }
             }
@@ -209,11 +213,11 @@ impl ProtocolKind {
         let is_usual = |protocol: &ProtocolKind| !protocol.capabilities().needs_regions();
         Self::ALL.into_iter().filter(is_usual).filter(move |protocol| capability(protocol.capabilities()))
     }
-    /// Their names, joined by "or", for an error message.
+    /// Returns the names of the protocols that have a capability, joined by "or", for an error message.
     pub fn names_with(capability: fn(Capabilities) -> bool) -> String {
         Self::with(capability).map(Self::name).collect::<Vec<_>>().join(" or ")
     }
-    /// Their titles, joined by "or", for an error message.
+    /// Like `names_with`, with the protocols' titles.
     pub fn titles_with(capability: fn(Capabilities) -> bool) -> String {
         Self::with(capability).map(Self::title).collect::<Vec<_>>().join(" or ")
     }

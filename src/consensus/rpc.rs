@@ -1,4 +1,5 @@
-//! RequestVote and AppendEntries as calls from a trusted transport: [`Call`] becomes a protocol's message, and its reply an [`Answer`].
+//! Lets a trusted transport make RequestVote and AppendEntries calls. A [`Call`] is converted to a protocol's
+//! message, and the reply to an [`Answer`].
 
 use crate::ProtocolKind;
 use quorate_core::base::{Slot, Term};
@@ -21,14 +22,15 @@ pub enum Call {
     Append {
         /// The leader's term.
         term: Term,
-        /// The slot and the term of the entry before them.
+        /// The slot and the term of the entry before `entries`.
         previous: (Slot, Term),
         /// Consecutive entries.
         entries: Vec<Entry>,
         /// The leader's commit index.
         commit: Slot,
     },
-    /// Asks for the durable term and changes nothing. A core gives no reply to a call that violates its protocol; this one gets a refusal.
+    /// Asks for the durable term and changes nothing. A core does not reply to a call that violates its
+    /// protocol, but it always answers this one, with a refusal.
     Term,
 }
 
@@ -49,7 +51,7 @@ impl Call {
         Call::Term.into_message(protocol).is_some()
     }
 
-    /// The call in the protocol's terms; `None` if it has no such calls.
+    /// Converts the call to the protocol's message. Returns `None` if the protocol has no such calls.
     pub(crate) fn into_message(self, protocol: ProtocolKind) -> Option<Message> {
         match protocol {
             ProtocolKind::Raft => Some(self.into_raft().into()),
@@ -62,7 +64,8 @@ impl Call {
         matches!(protocol, ProtocolKind::Raft | ProtocolKind::Paxos | ProtocolKind::MultiPaxos)
     }
 
-    /// A replica's term as calls count it: under Paxos, the round in [`Ballot::term`].
+    /// Converts a replica's term to the term that calls use. Under Paxos, that is the round in
+    /// [`Ballot::term`].
     pub fn term_of(protocol: ProtocolKind, term: u64) -> u64 {
         if protocol == ProtocolKind::MultiPaxos { term / 64 } else { term }
     }

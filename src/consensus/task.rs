@@ -1,7 +1,7 @@
-//! [`Tasks`]: a core's expensive computations, which the host may run on another thread.
+//! [`Tasks`]: a protocol core's expensive computations, which its host (the code that drives it) may run on another thread.
 //!
-//! A core queues [`Work`] instead of computing, and takes the results in `settle`. Unless the host has called [`Tasks::offload`], the
-//! work runs at that moment, so the core stays deterministic.
+//! A core queues [`Work`] instead of computing, and takes the results in `settle`. Unless the host has called
+//! [`Tasks::offload`], the work runs at that moment, so the core stays deterministic.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -62,7 +62,7 @@ impl Tasks {
         self.running += 1;
         Some(task)
     }
-    /// Returns the oldest task that was taken, after it has run.
+    /// Gives the oldest task that was taken back to the queue, after it has run.
     pub fn complete(&mut self, task: Task) {
         self.running -= 1;
         self.done.push_back(task);

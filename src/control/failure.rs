@@ -3,7 +3,8 @@
 use quorate_runtime::http::client::ClientError;
 use std::pin::Pin;
 
-/// A running command. With the box, this crate compiles it once, instead of each crate that awaits it.
+/// The boxed future of a running command. Boxing lets this crate compile the future once, instead of each
+/// crate that awaits it.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 /// Why a change has stopped.
@@ -21,7 +22,7 @@ pub enum Kind {
     Io,
     /// A signature or a key is wrong.
     CheckFailed,
-    /// A backup's destination answers, and lacks an object.
+    /// A backup's destination is reachable, but lacks an object.
     Missing,
     /// A step may or may not have taken effect.
     Unknown,

@@ -1,5 +1,6 @@
-//! Hands the leadership of a group to the region that its class pins it to. Any member may win an election, so that the group outlives
-//! that region; a leader elsewhere then transfers leadership back.
+//! Transfers the leadership of a group to the region that its class pins it to. Any member may win an
+//! election, so that the group survives the loss of that region. A leader elsewhere then transfers leadership
+//! back.
 
 use quorate_catalog::regions::can_pin_leaders;
 use quorate_core::base::{GroupId, NodeId, NodeSet, SortedMap};
@@ -15,7 +16,7 @@ const TICKS_BETWEEN_MAX: u32 = 32;
 
 /// Runs until the admin thread ends.
 pub async fn run(context: Rc<Context>) {
-    // The ticks for which each group has been led from here although it could move.
+    // For each group, the number of ticks for which this node has led it although leadership could move.
     let mut waiting: SortedMap<GroupId, u32> = SortedMap::new();
     loop {
         env::sleep(TICK).await;

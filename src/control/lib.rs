@@ -1,4 +1,4 @@
-//! The control plane: what observes a cluster and changes it. The admin endpoint and the CLI call it.
+//! The control plane, which observes a cluster and changes it. The admin endpoint and the CLI call it.
 
 pub mod adapt;
 pub mod audit;

@@ -115,7 +115,7 @@ impl<T: Read + Write + Send> Stream for T {}
 pub struct Socket {
     stream: Box<dyn Stream>,
     received: u64,
-    /// What to send, and when.
+    /// The heartbeat command, and when to send it next.
     heartbeat: Option<(Vec<u8>, Instant)>,
 }
 
@@ -174,7 +174,7 @@ impl Reply {
         self.items().as_chunks().0.iter().find(|[it, _]| it.is(name)).map_or(&Reply::Null, |[_, value]| value)
     }
 
-    /// An error reply has the kind `Other`.
+    /// Converts an error reply into an error of kind `Other`.
     pub fn ok(self) -> io::Result<Reply> {
         if let Reply::Error(text) = self { Err(io::Error::other(text)) } else { Ok(self) }
     }
@@ -193,7 +193,7 @@ pub fn malformed() -> io::Error {
 pub struct Connection {
     pub input: BufReader<Socket>,
     database: u64,
-    /// Longer strings of a reply are cut.
+    /// Longer strings in a reply are truncated.
     pub text_bytes_max: usize,
 }
 

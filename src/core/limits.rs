@@ -1,25 +1,31 @@
-//! Every maximum of the house, in one place: what bounds memory, and what a peer or client may ask for.
+//! All hard limits in one place: the bounds on memory use, and on what a peer or client may request.
 //!
-//! Derived limits are sums with a reason a line. Relations that other code relies on are asserted at compile time, below.
-//! Limits that both sides of a link must agree on are part of the fingerprint (`Resolved::fingerprint`).
+//! A derived limit is a sum, with a comment on each term. Relations between limits that other code relies on
+//! are asserted at compile time, at the end of the file. Limits that both ends of a peer connection must
+//! agree on are part of the configuration fingerprint (`Resolved::fingerprint`).
+//!
+//! A *batch* is the commands of one log entry, and a *body* is an opaque payload such as a batch. A *frame*
+//! holds the messages that are sent to a peer together. A command that does not fit a batch is *staged*: it
+//! is replicated in several chunks before it runs.
 
 use crate::base::NodeId;
 
-/// 1 KiB.
 pub const KIB: usize = 1024;
-/// 1 MiB.
 pub const MIB: usize = 1024 * KIB;
 
 // ---- cluster ------------------------------------------------------------------------------------------------
 
-/// Members of a cluster. Ids are 1 to this, so that a set of nodes is one word (`base::NodeSet`).
+/// Members of a cluster. Their ids run from 1 to this value, so that a set of nodes fits one `u64`
+/// (`base::NodeSet`).
 pub const NODES_MAX: usize = 63;
 
-/// Whether this names a client, and no member. See `catalog::clients` for the ids from 192.
+/// Returns whether `node` is the id of a client and not of a member. See `catalog::clients` for the ids from
+/// 192 up.
 pub fn is_client(node: NodeId) -> bool {
     (NODES_MAX + 1..=NODES_MAX + CLIENTS_MAX).contains(&usize::from(node.0 % 128)) && node.0 != u8::MAX
 }
-/// Whether this names a native client in a group other than group 1, where the lower ids of clients stand for nodes.
+/// Returns whether `id` is a native client in a group other than group 1. In those groups, the lower client
+/// ids stand for nodes.
 pub fn is_native(id: NodeId) -> bool {
     2 * NODES_MAX < usize::from(id.0) && is_client(id)
 }
@@ -28,7 +34,8 @@ pub const CLIENTS_MAX: usize = 64;
 /// Cores of a node's data plane.
 pub const CORES_MAX: usize = 64;
 
-// ---- what travels -------------------------------------------------------------------------------------------
+// ---- messages and frames
+// ------------------------------------------------------------------------------------
 
 /// Bytes of the longest argument that fits a batch. From feature level 3 on, longer values are staged in chunks.
 pub const BULK_BYTES_MAX: usize = MIB;
@@ -41,53 +48,57 @@ pub const BATCH_BYTES_MAX: usize =
 /// Bytes of an argument that is not a stored value, such as a key. A command that fits a batch is not checked, so any key that it can
 /// create must be valid in longer commands too.
 pub const ARGUMENT_BYTES_MAX: usize = BATCH_BYTES_MAX;
-/// Bytes of a message's or record's flat heads, without the entries it lists.
+/// Bytes of the fixed-size headers of a message or log record, without the entries that it carries.
 pub(crate) const HEADER_BYTES_MAX: usize = 128;
-/// Bytes that an entry adds to a frame besides its body: a flat head and a line of the table of bodies.
+/// Bytes that an entry adds to a frame besides its body: a fixed-size header and a row in the frame's table
+/// of bodies.
 pub(crate) const ENTRY_BYTES_MAX: usize = 144;
-/// Bytes of a piece of a snapshot.
+/// Bytes of one snapshot chunk.
 pub const SNAPSHOT_CHUNK_BYTES_MAX: usize = 256 * KIB;
-/// Ranges of a snapshot in one question for them.
+/// Snapshot ranges that one message may request.
 pub const RANGES_MAX: usize = 1024;
-/// The bytes of a snapshot that Raft and Paxos send ahead until they know that the link carries more.
+/// The initial window of a snapshot transfer in Raft and Paxos: the bytes that are sent without an
+/// acknowledgement, until the sender has learned that the link can carry more.
 pub const CHUNK_WINDOW_BYTES_FIRST: u64 = 1 << 20;
 /// Bytes of bodies in one append past its first entry, whatever `raft.append_bytes_max` says.
 pub const APPEND_BYTES_MAX: usize = 768 * KIB;
-/// Largest frame in bytes; a receiver closes the link on a longer one.
+/// Bytes of the largest frame. A receiver closes the connection if a frame is longer.
 pub const FRAME_BYTES_MAX: usize = 2 * MIB;
-/// Bytes of a PBFT new-view. It is one message, and one record of the log; proof against whoever sends it is a message too.
+/// Bytes of a PBFT new-view. It must fit one message and one log record. So must a proof of misbehaviour that
+/// contains it.
 pub const NEW_VIEW_BYTES_MAX: usize = FRAME_BYTES_MAX - 16 * KIB;
-/// A frame that has reached this many bytes takes no more messages: what waits behind it on the link waits for no more than
-/// this, unless a single message is larger.
+/// The target size of a frame, in bytes. A frame that has reached it takes no more messages, so later traffic
+/// on the link waits behind at most this many bytes, unless a single message is larger.
 pub const FRAME_BYTES_AIM: usize = 256 * KIB;
-/// Bytes of frames that wait for whoever opens them, and of those whose messages wait for the replica: a peer that says much while a disk
-/// or a core is busy is read no faster.
+/// Bytes of received frames that wait for verification, and of verified frames whose messages wait for the
+/// replica. While a disk or a core is busy, this limit stops the node from reading ever more from a fast
+/// peer.
 pub const INCOMING_BYTES_MAX: usize = 64 * MIB;
-/// Messages of a frame.
+/// Messages in one frame.
 pub const FRAME_MESSAGES_MAX: usize = 1024;
-/// Bodies of a frame, so entries of an append: with the heads they are handed to the kernel in one call, which takes 1,024
-/// pieces.
+/// Bodies in one frame, and therefore entries in one append. Bodies and headers are passed to the kernel in
+/// one vectored write, which takes at most 1,024 buffers.
 pub const FRAME_BODIES_MAX: usize = 512;
 /// The longest message: an append of as many entries as a frame has bodies.
 const LARGEST_APPEND_BYTES: usize =
-    // the frame's and the message's own heads
+    // the headers of the frame and of the message
     2 * HEADER_BYTES_MAX
-    // the entries' heads
+    // the headers of the entries
     + FRAME_BODIES_MAX * ENTRY_BYTES_MAX
-    // the first entry's body may be as large as it likes
+    // the body of the first entry, which may be a full batch
     + BATCH_BYTES_MAX
-    // the others'
+    // the bodies of the other entries
     + APPEND_BYTES_MAX;
 
 // ---- the log ------------------------------------------------------------------------------------------------
 
-/// What direct I/O asks of offsets and lengths, in bytes (`io::driver::ALIGN`).
+/// The alignment that direct I/O requires of offsets and lengths, in bytes (`io::driver::ALIGN`).
 pub const BLOCK_BYTES: usize = 4096;
 /// Bytes of one record on disk.
 pub(crate) const RECORD_BYTES_MAX: usize =
-    // its local head and the entry's head
+    // the record's header and the entry's header
     2 * HEADER_BYTES_MAX
-    // its body
+    // the entry's body
     + BATCH_BYTES_MAX
     // padding at both ends of the write that holds it
     + 2 * BLOCK_BYTES;
@@ -110,11 +121,11 @@ pub const STAGED_COMMAND_BYTES_MAX: usize = 64 * MIB;
 pub const STAGED_ARGUMENTS_MAX: usize = 1 << 20;
 /// Bytes of the reply to one command, without its large values; longer ones are errors that say so.
 pub const REPLY_BYTES_MAX: usize = 32 * MIB;
-/// Bytes of the replies that are being made at a time, for all connections: commands wait for their turn beyond it. The longest reply
-/// need not wait until there is no other.
+/// Bytes of the replies that may be in production at one time, over all connections. Further commands wait.
+/// It is twice the longest reply, so that such a reply need not wait until no other is in production.
 pub const REPLIES_MADE_MAX: usize = 2 * REPLY_BYTES_MAX;
-/// Bytes of the replies to one batch. Fronts keep to `REPLIES_MADE_MAX` as far as they can know how long replies will be; a value
-/// that grows meanwhile can make them longer, up to here.
+/// Bytes of the replies to one batch. Front ends stay within `REPLIES_MADE_MAX` as far as they can predict
+/// the length of replies. A value that grows in the meantime can make the replies longer, up to this limit.
 pub const BATCH_REPLIES_MAX: usize = REPLIES_MADE_MAX + REPLY_BYTES_MAX;
 /// Bytes of replies in one message between nodes. Below feature level 4, a non-member gets no more for a batch.
 pub const FORWARDED_REPLIES_MAX: usize = FRAME_BYTES_MAX - 16 * KIB;
@@ -128,7 +139,7 @@ pub const ARGUMENTS_MAX: usize = 65_535;
 /// Registered (locked) memory of a node on one core: 20 nodes must fit the 8 MiB that an unprivileged user may lock.
 pub(crate) const REGISTERED_BYTES_MAX: usize = 384 * KIB;
 
-// Relations. Each is a fact that some code relies on.
+// Relations between the limits that other code relies on.
 const _: () = assert!(NODES_MAX < 64, "a set of nodes is one word");
 const _: () = assert!(LARGEST_APPEND_BYTES <= FRAME_BYTES_MAX, "any append fits a frame of its own");
 const _: () = assert!(SNAPSHOT_CHUNK_BYTES_MAX + KIB <= FRAME_BYTES_MAX, "any piece fits a frame of its own");

@@ -1,4 +1,5 @@
-//! [`Addresses`]: where a node is. Its id is an address, or a name that `peer_addresses` or this process resolves.
+//! [`Addresses`] resolves a node id to an address. An id is either an address, or a name that
+//! `peer_addresses` or this process resolves.
 
 use super::Error;
 use quorate_core::base::lock;
@@ -7,7 +8,8 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::Mutex;
 
-/// The addresses of the names in this process. A name keeps its own, so that a node can restart.
+/// The loopback addresses that this process has assigned to names. A name keeps its address, so that a node
+/// can restart.
 static IN_PROCESS: Mutex<Vec<(String, SocketAddr)>> = Mutex::new(Vec::new());
 
 /// `peer_addresses`, with ids and addresses in their normal form.
@@ -31,7 +33,8 @@ impl Addresses {
     }
 }
 
-/// A dot is left out, so that a host name without its port is still an error.
+/// Whether a node id is a name. Names may not contain dots, so that a host name without its port is still an
+/// error.
 pub(super) fn is_name(text: &str) -> bool {
     text.len() <= 64
         && text.starts_with(|c: char| c.is_ascii_alphabetic())
@@ -39,7 +42,8 @@ pub(super) fn is_name(text: &str) -> bool {
 }
 
 fn in_process(name: &str) -> io::Result<String> {
-    // A loopback address of this process's own: no outgoing connection takes the port before the node listens on it.
+    // Use a loopback address that is unique to this process, so that no outgoing connection takes the port
+    // before the node listens on it.
     let (ip, mut known) = (Ipv4Addr::from(0x7f40_0000 | std::process::id()), lock(&IN_PROCESS));
     let mut taken = Vec::new();
     loop {

@@ -1,10 +1,11 @@
-//! The body of a log entry or a read: a batch of commands, each with its client id. It is little endian, without padding:
+//! Encodes the body of an engine's log entry or read: a batch of commands, each with its client id. It is
+//! little endian, without padding:
 //!
 //! ```text
 //! format u8 = 1 · count u32 · (client id length u8 · client id · command length u32 · command)...
 //! format u8 = 2 · is bound u8 · a command of the store on a model
 //! format u8 = 3 · upload id · first chunk u32 · bytes          a part of a body that does not fit an entry
-//! format u8 = 4 · upload id · length u32                       stands for that body
+//! format u8 = 4 · upload id · length u32                       joins the parts and applies that body
 //! ```
 //! The formats from 2 on need feature level 4.
 
@@ -53,12 +54,13 @@ impl Writer {
         bytes.extend_from_slice(&[FORMAT, 0, 0, 0, 0]);
         Writer { bytes, count: 0 }
     }
-    /// With `is_bound`, the store takes the node for one worker.
+    /// A body with one command on a model. With `is_bound`, the store lets each node push for only one
+    /// worker.
     pub fn on_model(frame: &[u8], is_bound: bool) -> Writer {
         Writer { bytes: [&[ON_MODEL, is_bound.into()], frame].concat(), count: 1 }
     }
 
-    /// The entries that carry this body. All but the last have no commands.
+    /// Splits a large body into the entries that carry it. All but the last count as having no commands.
     pub fn split(self, upload: UploadId) -> Vec<Writer> {
         let (count, body) = (self.count, self.finish());
         let entry = |format, number: usize, bytes: &[u8], count| Writer {
@@ -95,7 +97,8 @@ impl Writer {
         if self.takes_commands() {
             self.bytes[1..HEADER_BYTES].copy_from_slice(&self.count.to_le_bytes());
         }
-        // The log's cache and the journal hold the buffer for long, and count only its length.
+        // The log cache and the journal keep the buffer for a long time, and account only for its length, not
+        // its capacity.
         if 2 * self.bytes.len() < self.bytes.capacity() {
             self.bytes.shrink_to_fit();
         }
@@ -130,7 +133,8 @@ impl Special<'_> {
     }
 }
 
-/// The client ids and commands of a batch. A Byzantine node may send any bytes; the commands then end at the first flaw.
+/// The client ids and commands of a batch. A Byzantine node may send any bytes, so the iterator ends at the
+/// first malformed command.
 pub(super) fn commands(batch: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     let (count, mut rest) = match batch.split_first_chunk::<HEADER_BYTES>() {
         Some(([FORMAT, count @ ..], rest)) => (u32::from_le_bytes(*count), rest),

@@ -29,7 +29,8 @@ pub struct ConsensusConfig {
     pub max_log_entries_per_append: usize,
     /// A snapshot compacts the log after this many entries. Under steady load a batch counts as one. Default: 10,000.
     pub snapshot_threshold: u64,
-    /// Demands a protocol that tolerates Byzantine nodes. Such a protocol tolerates them without this too. Default: false.
+    /// Requires a protocol that tolerates Byzantine nodes. Such a protocol tolerates them even if this is
+    /// false. Default: false.
     pub byzantine_tolerance: bool,
     /// The number of Byzantine nodes that such a protocol tolerates (f). Other protocols ignore it. Default: 1.
     pub max_byzantine_nodes: usize,
@@ -47,7 +48,8 @@ pub struct ConsensusConfig {
     pub machine_thread: bool,
     /// The address to listen on, if it is not the node id.
     pub listen: Option<String>,
-    /// The address of each node whose id is a name; if it is empty, such nodes are in this process. For another id, the address of a proxy.
+    /// The address of each node whose id is a name. If the map is empty, such nodes run in this process. An
+    /// entry for an id that is an address gives the address of a proxy to dial instead.
     pub peer_addresses: BTreeMap<String, String>,
     /// The directory that [`generate_keys`](super::generate_keys) wrote. Without it the engine runs on loopback addresses only.
     pub key_dir: Option<PathBuf>,
@@ -206,7 +208,7 @@ impl ConsensusConfig {
         Duration::from_millis(self.request_timeout_ms)
     }
 
-    /// The node's settings that follow from these, as keys and values of a configuration file.
+    /// The node settings that follow from this configuration, as keys and values of a configuration file.
     pub(super) fn node_settings(&self) -> Vec<(&'static str, String)> {
         let ((min, max), millis) = (self.election_timeout_ms, |ms: u64| format!("{ms}ms"));
         let threads = if self.machine_thread { "rx open take replica log seal tx reply, store" } else { "1" };

@@ -12,10 +12,10 @@ use quorate_runtime::config::text_file;
 use quorate_runtime::io::entropy::random_bytes;
 use std::path::{Path, PathBuf};
 
-/// Above one line of hexadecimal digits for each f.
+/// An upper bound of the file's size. It has one line of hexadecimal digits for each f.
 const FILE_BYTES_MAX: u64 = (NODES_MAX * DEALING_BYTES_MAX) as u64;
 
-/// Deals for a cluster that begins with exactly these nodes, unless that has been done.
+/// Deals the threshold keys for a cluster that begins with exactly these nodes, unless their file exists.
 pub(super) fn write(directory: &Path, node_ids: &[String]) -> Result<(), Error> {
     let mut members = node_ids.to_vec();
     members.arrange();
@@ -71,7 +71,8 @@ fn recipients(config: &ConsensusConfig, members: &[String]) -> Result<Recipients
     Ok(Recipients { faulty: config.faulty() as u8, keys })
 }
 
-/// The name follows from the members' keys, so one directory can serve several clusters.
+/// The path of a dealing's file. Its name is derived from the members' keys, so one directory can serve
+/// several clusters.
 fn path(directory: &Path, recipients: &Recipients) -> PathBuf {
     let keys: Vec<u8> = recipients.keys.iter().flat_map(|(_, key)| key.0).collect();
     file(directory, &format!("threshold-{}", to_hex(&Digest::of(&keys).0[..8])), "pub")

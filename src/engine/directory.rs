@@ -13,9 +13,9 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 const IDENTITY: &str = "engine.json";
-/// The identity of a first start, until the other files are complete.
+/// The name of the identity file during a first start, until the other files are complete.
 const IDENTITY_PENDING: &str = "engine.json.new";
-/// Far above the identity of the largest cluster.
+/// Far more than the identity file of the largest cluster needs.
 const IDENTITY_BYTES_MAX: u64 = 1 << 20;
 
 pub(super) struct DataDirectory {
@@ -71,7 +71,8 @@ impl DataDirectory {
         superblock::path(&self.path).exists()
     }
 
-    /// Writes the files of a new node. The identity gets its name last, so that a crash in between leaves a directory that counts as empty.
+    /// Writes the files of a new node. The identity file gets its final name last, so that a crash in between
+    /// leaves a directory that counts as empty.
     pub fn create(
         &self,
         config: &ConsensusConfig,

@@ -1,4 +1,5 @@
-//! [`Embedding`]: what an engine puts into a node in place of the Redis store and the client port.
+//! Builds the [`Embedding`]: the agents that an engine puts into a node in place of the Redis store and the
+//! client port.
 
 use super::addresses::Addresses;
 use super::front_end::FrontEnd;
@@ -20,7 +21,7 @@ use quorate_runtime::io::{Agent, Driver};
 use quorate_runtime::meter::{Metered, Report};
 use std::sync::Arc;
 
-/// What an [`Embedding`] is made from.
+/// The inputs of an [`Embedding`].
 pub(super) struct Parts {
     pub guest: Box<dyn Guest>,
     pub journal: Journal,
@@ -66,7 +67,7 @@ pub(super) fn embed(
     }))
 }
 
-/// The apply agent. It also stops the node when the guest has rejected a snapshot.
+/// The apply agent. It also stops the node when the caller's state machine has rejected a snapshot.
 struct MachineAgent(ApplyAgent<Embedded>);
 
 impl Agent for MachineAgent {

@@ -62,7 +62,7 @@ impl From<quorate_replica::error::RunError> for Error {
     }
 }
 
-/// The error for a batch that the node gave up.
+/// Converts the reason for which the node has failed a batch.
 pub(super) fn of_failure(failure: Failure) -> Error {
     let why = match failure {
         Failure::Indeterminate => {

@@ -1,6 +1,7 @@
 //! [`FrontEnd`]: the agent that takes the place of the client port. It moves batches from the [`Queue`] to the replica, and completes them.
 //!
-//! It paces write batches as the client port does: a lone command leaves at once, and while a batch is in flight the next one gathers.
+//! It paces write batches as the client port does: a lone command is submitted at once, and while a batch is
+//! in flight the next one collects commands.
 
 use super::queue::{Gathered, Kind, Outcome, Queue, Replies};
 use super::{Error, error};
@@ -28,7 +29,7 @@ pub(super) struct FrontEnd {
     reads: SortedMap<u64, InFlight>,
     last_write: u64,
     last_read: u64,
-    /// When the write batch that is gathering was first seen, and when it is looked at next.
+    /// When the open write batch was first seen, and when it is checked next.
     gathering: Option<(Instant, Instant)>,
 }
 
@@ -77,12 +78,13 @@ impl FrontEnd {
         }
     }
 
-    /// A batch that was given up may still get its replies; they are ignored.
+    /// Completes a write batch. Replies that arrive after the batch has failed are ignored.
     fn end_write(&mut self, now: Instant, sequence: u64, result: Result<Replies, Error>) {
         let Some(InFlight { outcome, count, left }) = self.writes.remove(&sequence) else { return };
         let (counters, result) = (&self.queue.counters, result.and_then(|replies| complete(replies, count)));
         if count == 0 {
-            // Until its last entry has left, a large command can have no effect. After that, the result of that entry decides.
+            // This is a part of a large command. Until its last entry is submitted, the command can have no
+            // effect. After that, the result of that entry decides.
             let is_last = |other: &InFlight| 0 < other.count && Arc::ptr_eq(&other.outcome, &outcome);
             if let Err(error) = result
                 && !self.writes.values().any(is_last)
@@ -120,7 +122,7 @@ impl FrontEnd {
         }));
     }
 
-    /// Whether the oldest write batch leaves now.
+    /// Whether the oldest write batch should be submitted now.
     fn is_write_due(&mut self, now: Instant) -> bool {
         let (waiting, in_flight) = (self.queue.waiting(Kind::Write), self.writes.len());
         let parts = || self.writes.values().filter(|batch| batch.count == 0).count();
@@ -167,7 +169,8 @@ impl FrontEnd {
     }
 }
 
-/// Replies are missing if the state machine has failed, or their offsets have overflowed. Bytes without offsets are a refusal.
+/// Checks that there is a reply for each command. Replies are missing if the state machine has failed, or
+/// their offsets have overflowed. Bytes without offsets are an error message.
 fn complete(replies: Replies, count: u64) -> Result<Replies, Error> {
     if replies.ends.is_empty() && !replies.bytes.is_empty() {
         return Err(Error::Unavailable(String::from_utf8_lossy(&replies.bytes).into()));
@@ -212,7 +215,7 @@ impl Metered for FrontEnd {
     fn report(&self, _: &mut dyn Report) {}
 }
 
-/// However the node ends, no caller waits for ever.
+/// Fails all pending calls, so that no caller waits forever, however the node stops.
 impl Drop for FrontEnd {
     fn drop(&mut self) {
         self.queue.close();

@@ -1,4 +1,5 @@
-//! [`Guest`]: the machine that executes an engine's commands, behind one type. It is the caller's [`StateMachine`] or the default one.
+//! [`Guest`] is the type-erased state machine that executes an engine's commands: the caller's
+//! [`StateMachine`], or the default one.
 
 use super::records::Records;
 use bytes::Bytes;
@@ -96,7 +97,8 @@ impl<M: StateMachine<Restore: Send> + Send> Guest for Custom<M> {
     }
 
     fn begin_snapshot(&mut self) {
-        // The snapshot around these bytes holds the real id and sessions. With constant ones, the bytes depend on the state alone.
+        // The enclosing snapshot holds the real id and sessions. With constant ones here, the guest's bytes
+        // depend on its state alone.
         self.machine.begin_snapshot(SnapshotId::default(), &Sessions::default());
     }
     fn snapshot_step(&mut self, budget: usize) -> bool {

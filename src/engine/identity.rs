@@ -1,4 +1,5 @@
-//! [`Identity`]: who an engine's node is and how its cluster began. It takes the place of a configuration file.
+//! [`Identity`] holds an engine's node id and the initial configuration of its cluster. It takes the place of
+//! a configuration file.
 
 use super::keys::Keys;
 use super::{ConsensusConfig, Error, dealing};
@@ -17,7 +18,8 @@ const FORMAT: u32 = 1;
 pub(super) struct Identity {
     format: u32,
     pub node_id: String,
-    /// The node's number in the cluster ([`MemberId`]). The initial members have those from 1, in the order of their list.
+    /// The node's number in the cluster ([`MemberId`]). The initial members are numbered from 1, in the order
+    /// of their list.
     number: u32,
     cluster: String,
     #[serde(rename = "protocol")]
@@ -51,7 +53,8 @@ impl Identity {
             })
         };
         let digest = Digest::of(format!("quorate engine cluster {}", members.join(" ")).as_bytes());
-        // A node that joins has none for its list. It only asks its peers with this identity, and `check_dealt` stops any other use.
+        // A joining node has no dealing for its list of members. It uses this identity only to probe its
+        // peers, and `check_dealt` prevents any other use.
         let dealing = dealing::read(config, members).or_else(|_| dealing::derived(config, members))?;
         Ok(Identity {
             format: FORMAT,
@@ -95,7 +98,7 @@ impl Identity {
         }
     }
 
-    /// Says what contradicts this identity, if anything does.
+    /// Describes how the configuration or the node id contradicts this identity, if either does.
     pub fn contradiction(&self, config: &ConsensusConfig, node_id: &str) -> Option<String> {
         let (protocol, faulty) = (config.protocol.kind().name(), config.faulty());
         match self {

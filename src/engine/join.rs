@@ -31,10 +31,10 @@ const MAGIC: &[u8; 4] = b"QRJ1";
 /// How long a probe, or one exchange with a new node, may take.
 const PROBE_WITHIN: Duration = Duration::from_secs(1);
 const EXCHANGE_WITHIN: Duration = Duration::from_secs(5);
-/// Far above the certificate chain of a large cluster.
+/// Far more than the certificate chain of a large cluster needs.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
-/// Who the new node is.
+/// The message with which the new node identifies itself.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Greeting {
     pub node_id: String,
@@ -44,7 +44,7 @@ pub(super) struct Greeting {
     nonce: [u8; 32],
 }
 
-/// What the new node starts from.
+/// The identity and the certificates with which the new node starts.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Invitation {
     /// The member that sends it.
@@ -54,7 +54,7 @@ pub(super) struct Invitation {
     pub certificates: String,
 }
 
-/// A connection on which everything ends by one deadline.
+/// A connection with one deadline for the whole exchange.
 struct Connection {
     stream: TcpStream,
     until: Instant,
@@ -95,7 +95,7 @@ impl Read for Connection {
     }
 }
 
-/// The first of `peers` that runs in a cluster which lacks the initial member that `candidate` describes.
+/// Returns the first of `peers` that runs in a cluster which does not know `candidate` as an initial member.
 pub(super) fn find_cluster<'p>(
     config: &ConsensusConfig,
     candidate: &Resolved,
@@ -114,7 +114,8 @@ pub(super) fn find_cluster<'p>(
     })
 }
 
-/// Why the peer refuses a hello; `None` if it does not, or does not answer. `notice` is filled with the bytes after the refusal.
+/// Sends a hello, and returns why the peer refuses it. `None` if the peer accepts it or does not answer.
+/// `notice` is filled with the bytes after the refusal.
 pub(super) fn probe(address: &str, candidate: &Resolved, notice: &mut [u8]) -> Option<RefusalCode> {
     let (node, cluster, fingerprint) = (candidate.node.id, candidate.cluster.id, candidate.fingerprint());
     let capabilities = level::NEWEST << CAPABILITY_LEVEL_SHIFT;
@@ -164,7 +165,7 @@ impl Candidate {
     }
 }
 
-/// The address of a node that waits to be added.
+/// The listening socket of a node that waits to be added.
 pub(super) struct Listener<'a> {
     listener: TcpListener,
     config: &'a ConsensusConfig,
@@ -184,7 +185,8 @@ impl<'a> Listener<'a> {
         Ok(Listener { listener, config, node_id, key })
     }
 
-    /// Serves one connection, if one waits. `accept` stores a genuine invitation, or says why it cannot.
+    /// Serves one connection, if one waits. `accept` is called to store an invitation whose signature is
+    /// valid.
     pub fn poll<T>(&self, accept: impl FnOnce(Invitation) -> Result<T, Error>) -> Option<T> {
         let mut connection = Connection::new(self.listener.accept().ok()?.0, EXCHANGE_WITHIN).ok()?;
         let (mut magic, mut nonce) = ([0; 4], [0; 32]);
@@ -195,7 +197,7 @@ impl<'a> Listener<'a> {
             Greeting { node_id: self.node_id.into(), protocol, faulty, key: self.key.clone(), nonce };
         connection.send(&serde_json::to_vec(&greeting).ok()?).ok()?;
         let accepted = self.verify(&nonce, &connection.receive().ok()?).and_then(accept);
-        // If the answer is lost, the member sees this node catch up all the same.
+        // If the answer is lost, the member still sees this node catch up.
         let _ = connection.send(accepted.as_ref().err().map(Error::to_string).unwrap_or_default().as_bytes());
         accepted.ok()
     }

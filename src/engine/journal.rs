@@ -17,9 +17,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 /// The most bytes of applied batches that are kept. Older ones leave the journal before a snapshot covers them.
 const APPLIED_BYTES_MAX: usize = 64 << 20;
-/// What a kept batch costs beside its body, about.
+/// The approximate memory that a retained batch needs in addition to its body.
 const BATCH_OVERHEAD: usize = 128;
-/// The snapshots whose index is remembered until they are durable.
+/// The most snapshots in progress whose position is remembered until they are durable.
 const BEGUN_MAX: usize = 8;
 
 /// A point in the log.
@@ -48,9 +48,9 @@ pub(super) struct Journal(Arc<Mutex<State>>);
 pub(super) struct State {
     /// The vote in the newest term that the log records.
     pub vote: Option<NodeId>,
-    /// How far the state machine has come.
+    /// The last position that the state machine has applied.
     pub applied: Position,
-    /// How far the newest durable snapshot reaches.
+    /// The position of the newest durable snapshot.
     pub snapshot: Position,
     /// The number of snapshots that this node has made durable.
     pub snapshots: u64,
@@ -108,7 +108,7 @@ impl Batch {
 }
 
 impl State {
-    /// The replica writes this record, or reads it back at a start.
+    /// Handles a record that the replica writes, or reads back at startup.
     pub fn record(&mut self, record: &Record) {
         match record {
             Record::Vote { vote, .. } => self.vote = *vote,
@@ -122,7 +122,7 @@ impl State {
         }
     }
 
-    /// The replica hands this entry to the state machine.
+    /// Handles an entry that the replica passes to the state machine.
     pub fn commit(&mut self, entry: &Entry) {
         if self.applied.slot < entry.slot
             && let Err(at) = self.unapplied.binary_search_by_key(&entry.slot, |batch| batch.slot)
@@ -131,7 +131,8 @@ impl State {
         }
     }
 
-    /// The `count` commands of the batch at `position` have taken effect. Returns the batch's term.
+    /// Records that the `count` commands of the batch at `position` have taken effect. Returns the batch's
+    /// term.
     pub fn apply(&mut self, position: Position, count: u64, joined: Option<&Bytes>) -> Term {
         let found = self.unapplied.binary_search_by_key(&position.slot, |batch| batch.slot);
         let batch = found.ok().map(|at| self.unapplied[at].clone());
@@ -147,20 +148,20 @@ impl State {
         term
     }
 
-    /// The state machine has come to `position`.
+    /// Records that the state machine has reached `position`.
     pub fn advance(&mut self, position: Position) {
         self.applied = position;
         self.drop_unapplied_through(position.slot);
     }
 
-    /// The state machine has loaded a snapshot.
+    /// Records that the state machine has loaded a snapshot.
     pub fn restore(&mut self, position: Position) {
         (self.snapshot, self.retained_bytes) = (position, 0);
         self.retained.clear();
         self.advance(position);
     }
 
-    /// The state machine begins a snapshot.
+    /// Records that the state machine begins a snapshot.
     pub fn begin_snapshot(&mut self, position: Position) {
         if self.begun.len() == BEGUN_MAX {
             self.begun.pop_front();
@@ -168,7 +169,7 @@ impl State {
         self.begun.push_back(position);
     }
 
-    /// The snapshot of `slot` is durable.
+    /// Drops the batches that the durable snapshot of `slot` covers.
     pub fn compact(&mut self, slot: Slot) {
         let begun = self.begun.iter().find(|begun| begun.slot == slot && self.snapshot.slot < slot);
         let Some(position) = begun.copied() else { return };
@@ -184,7 +185,8 @@ impl State {
         retained + self.unapplied.iter().map(Batch::count).sum::<u64>()
     }
 
-    /// The highest index that is known to be committed if `slot` is. An unapplied batch counts as one command, so this never falls.
+    /// The highest index that is known to be committed if `slot` is. An unapplied batch counts as one
+    /// command, so the result never decreases.
     pub fn commit_index(&self, slot: Slot) -> u64 {
         self.applied.index + slot.0.saturating_sub(self.applied.slot.0)
     }

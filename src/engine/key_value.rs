@@ -54,7 +54,7 @@ pub(super) struct KeyValue {
 }
 
 impl KeyValue {
-    /// `None` for null, which is the value of an absent key.
+    /// Encodes a value. Returns `None` for null, which is the value of an absent key.
     fn encode(&mut self, value: &Value) -> Option<&[u8]> {
         self.value.clear();
         serde_json::to_writer(&mut self.value, value).expect("a JSON value can be encoded");

@@ -10,7 +10,8 @@ use std::fs::{self, DirBuilder};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// The name of the key that signs the membership changes of a Byzantine-tolerant cluster. No node id is like it.
+/// The name of the key that signs the membership changes of a Byzantine-tolerant cluster. No node may have
+/// this id.
 pub(super) const OPERATOR: &str = "operator";
 
 /// Creates a key pair for each node, and one for the operator, in `directory`. Existing keys are kept.
@@ -40,7 +41,7 @@ pub fn generate_keys(directory: &Path, node_ids: &[impl AsRef<str>]) -> Result<(
     super::dealing::write(directory, &ids)
 }
 
-/// Some file systems and tools reject a colon in a name.
+/// The path of a key file. Colons are replaced, because some file systems and tools reject them in a name.
 pub(super) fn file(directory: &Path, name: &str, extension: &str) -> PathBuf {
     directory.join(format!("{}.{extension}", name.replace(':', "_")))
 }
@@ -110,7 +111,7 @@ impl Keys<'_> {
     pub fn authority(&self, node_id: &str) -> Result<SigningKey, Error> {
         Ok(self.secret(self.authority_name(node_id))?.signing())
     }
-    /// The public half of that key.
+    /// The public half of the key that `authority` returns.
     pub fn public_authority(&self, node_id: &str) -> Result<VerifyingKey, Error> {
         Ok(self.public(self.authority_name(node_id))?.1)
     }

@@ -1,13 +1,15 @@
 //! [`ConsensusEngine`]: a Quorate node inside another program. `docs/using/rust.md` is its manual.
 //!
-//! The engine runs the node's own agents, log and links on threads that it starts. It installs no signal handler, prints nothing, never
-//! ends the process, and needs no particular executor.
+//! The engine runs the node's own agents, log and links on threads that it starts. It installs no signal
+//! handler, prints nothing, never ends the process, and needs no particular executor.
 //!
 //! - The API: this file, `config`, `protocol`, `status`, `error` and `futures`.
-//! - The path of a command: `queue` gathers it into a `batch`, `front_end` submits that, and `machine` passes it to the `guest`.
-//! - Model agreement: `models` and `versions`, which make `store_calls`.
-//! - What the caller sees of the log: `journal`, which `transport` and `machine` feed.
-//! - Start and end: `run`, `node` and `embedding`, with `directory`, `identity` and `keys`. Membership: `members`, `join` and `removal`.
+//! - The path of a command: `queue` gathers it into a `batch`, `front_end` submits the batch, and `machine`
+//!   passes each command to the caller's state machine (`guest`).
+//! - Model agreement: `models` and `versions`, which send their commands through `store_calls`.
+//! - The caller's view of the log: `journal`, which `transport` and `machine` feed.
+//! - Startup and shutdown: `run`, `node` and `embedding`, with `directory`, `identity` and `keys`.
+//!   Membership: `members`, `join` and `removal`.
 
 #![warn(missing_docs)]
 
@@ -78,7 +80,7 @@ pub struct ConsensusEngine(Arc<Shared>);
 struct Shared {
     config: Arc<ConsensusConfig>,
     make_guest: MakeGuest,
-    /// The current or last life of the node.
+    /// The current or last run of the node.
     run: RwLock<Option<Arc<Run>>>,
 }
 

@@ -1,7 +1,7 @@
-//! [`Embedded`]: the state machine of an engine's node. It passes each command of a batch to its [`Guest`], and counts the indexes.
+//! [`Embedded`]: the state machine of an engine's node. It passes each command of a batch to its [`Guest`], which is the caller's state machine, and counts the indexes.
 //!
-//! Snapshots and digests are those of its [`Records`]. Before either begins, a *capture* copies the guest's snapshot into the records, in
-//! steps:
+//! Snapshots and digests are made from its [`Records`]. Before either begins, a *capture* copies the guest's
+//! snapshot into the records, in steps:
 //!
 //! ```text
 //! "h"              index u64 · number of chunks u64      (little endian)
@@ -43,7 +43,7 @@ pub(crate) struct Embedded {
     pub(super) failure: Option<String>,
 }
 
-/// A capture in progress, and what begins when it is complete.
+/// A capture in progress, with the snapshot and the digest that wait for it.
 #[derive(Default)]
 struct Capture {
     position: Position,
@@ -54,7 +54,7 @@ struct Capture {
     digest: Option<Digest>,
 }
 
-/// What follows the replies to a batch of commands.
+/// The metadata that is appended to the replies to a batch of commands.
 pub(super) struct Trailer {
     pub term: u64,
     pub first_index: u64,
@@ -121,7 +121,8 @@ impl Embedded {
         Ok(())
     }
 
-    /// The capture of the current state; `None` if the records hold that state.
+    /// Returns the capture of the current state, which it begins if necessary. `None` if the records hold
+    /// that state already.
     fn capture_current(&mut self) -> Option<&mut Capture> {
         // A guest writes one snapshot at a time.
         if self.capture.as_ref().is_some_and(|capture| capture.position.slot != self.position.slot) {
@@ -201,7 +202,7 @@ impl Embedded {
         }
     }
 
-    /// `joined` is the batch, if it came in parts.
+    /// Applies the commands of a batch. `joined` is the reassembled batch, if it came in parts.
     fn apply_commands(
         &mut self,
         batch: &[u8],
@@ -237,7 +238,8 @@ impl Embedded {
         if context.level < level::METERING {
             return Err("models and commands above 1 MiB need feature level 4; upgrade every member");
         }
-        // A capture must end with the records of its own slot.
+        // Finish any capture first, because these commands change the records, which must still be those of
+        // the capture's slot.
         self.step_capture(usize::MAX);
         let (keyspace, origin) = (&mut self.records.keyspace, context.origin);
         match special {
@@ -274,7 +276,8 @@ impl Embedded {
     }
 }
 
-/// Ends the reply to the command at `position`, however many ends the guest has added.
+/// Records the end offset of the reply to the command at `position`, replacing any offsets that the guest has
+/// added.
 fn end_reply(replies: &mut Replies, position: usize) {
     replies.ends.truncate(position);
     replies.ends.push(replies.bytes.len() as u32);
@@ -388,7 +391,8 @@ impl StateMachine for Embedded {
             self.guest.end_snapshot();
         }
         self.records.keyspace.install(loader);
-        // The snapshot is verified and durable, so another copy would fare no better. The replica cannot go on.
+        // The snapshot is verified and durable, so another copy would be rejected too. The replica cannot
+        // continue.
         self.failure = self.load(id.slot, id.stamp).err().map(|why| {
             format!("the state machine cannot restore a snapshot of the cluster: {why}; run the same state machine on all nodes")
         });

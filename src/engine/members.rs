@@ -1,4 +1,5 @@
-//! [`Change`]: adds or removes one member. `control::members` plans the steps and takes them, through this node's own replica.
+//! [`Change`] adds or removes one member of an engine's cluster. `control::members` plans the steps, and
+//! executes them through this node's own replica.
 
 use super::Error;
 use super::join::{Candidate, Greeting, Invitation};
@@ -24,7 +25,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Its methods block.
+/// One membership change. Its methods block.
 pub(super) struct Change<'a> {
     run: &'a Run,
     access: &'a Access,
@@ -32,7 +33,7 @@ pub(super) struct Change<'a> {
     node_id: &'a str,
     /// Whether members join as learners. Otherwise any member submits a request that the operator has signed.
     has_learners: bool,
-    /// Whether the replica may have taken the current request.
+    /// Whether the replica may have accepted the current request.
     is_submitted: Cell<bool>,
 }
 
@@ -94,7 +95,7 @@ impl<'a> Change<'a> {
             let id = now.next_id().ok_or_else(full)?;
             let member =
                 Member { key, signing_key, peer: self.node_id.into(), ..Member::bare(id.position()) };
-            // It can catch up only after its invitation.
+            // The node can catch up only after its invitation, so it starts as a learner if possible.
             let role = if self.has_learners { MemberRole::Learner } else { MemberRole::Voter };
             Ok(self
                 .position_in(now)
@@ -118,7 +119,8 @@ impl<'a> Change<'a> {
         })
     }
 
-    /// Carries out the request that follows from the current members. Returns whether there was one.
+    /// Calls `request` with the current membership, and carries out the request that it returns. Returns
+    /// false if there is none.
     fn change(&self, request: impl Fn(&Membership) -> Result<Option<Request>, Error>) -> Result<bool, Error> {
         let (config, current) = (self.access.directory.config(), self.current_membership());
         let rules = Rules {
@@ -239,7 +241,7 @@ impl<'a> Change<'a> {
             .then(|| if counters.restored.get() == 0 { counters.matched.get() } else { counters.heard.get() })
     }
 
-    /// The core names nodes by their positions.
+    /// Replaces the positions in a message of the protocol core with node ids.
     fn with_names(&self, why: &str) -> String {
         let named = |text: String, member: &Member| {
             text.replace(&format!("node {} ", member.id), &format!("node {} ", member.peer))
@@ -275,7 +277,7 @@ impl<'a> Change<'a> {
 
 impl Group for Change<'_> {
     async fn view(&self, _: Option<MemberId>) -> Result<View, Pending> {
-        // Read first: a leader that has removed itself stops.
+        // Read the end flag before the membership, because a leader stops once it has removed itself.
         let (has_ended, current) = (self.run.end.get().is_some(), self.current_membership());
         let is_changing = current.membership.is_joint() || (!self.has_learners && current.boundary.is_some());
         if has_ended && is_changing {
@@ -283,7 +285,8 @@ impl Group for Change<'_> {
         }
         let (facts, me) = (self.access.status.facts(), self.access.directory.config().node.id);
         let linked = facts.peers.iter().filter(|peer| peer.up).map(|peer| NodeId(peer.node)).chain([me]);
-        // A leader knows better who answers it, and refuses by itself.
+        // With learners, assume that all nodes are up. The leader knows better which nodes answer, and
+        // refuses an unsafe change itself.
         let up = if self.has_learners { current.membership.nodes() } else { linked.collect() };
         Ok(View {
             membership: current.membership.clone(),
@@ -300,7 +303,7 @@ impl Group for Change<'_> {
             Err(error @ Error::NotLeader { .. }) if self.is_submitted.get() => {
                 return Err(Pending::Waiting(error.to_string()));
             }
-            // The next view shows whether it has stopped because the change is committed.
+            // The next call of `view` shows whether the node has stopped because the change is committed.
             Err(error) if self.is_submitted.get() => {
                 return Err(Pending::Refused(Failure::new(Kind::Unknown, error.to_string())));
             }
@@ -324,7 +327,7 @@ impl Group for Change<'_> {
         match self.run.wait_until(self.deadline(), || answer.try_recv().ok()) {
             Ok(Some(Err(Rejected { why, is_transient: true }))) => Err(Pending::Waiting(why)),
             Ok(Some(Err(Rejected { why, .. }))) => Err(Pending::Refused(Failure::new(Kind::Unhealthy, why))),
-            // Without an answer, the replica may have taken it too.
+            // Without an answer, the replica may still have accepted the request.
             _ => {
                 self.is_submitted.set(true);
                 Ok(())

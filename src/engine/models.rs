@@ -12,7 +12,7 @@ use std::time::Duration;
 pub struct ModelOptions {
     /// The number of workers, n.
     pub workers: usize,
-    /// How many of them may send anything, f.
+    /// How many of the workers may be Byzantine, f.
     pub faulty: usize,
     /// The aggregation rule, such as `median` or `multi-krum`.
     pub rule: String,
@@ -34,7 +34,7 @@ pub struct ModelOptions {
     pub deadline: Option<Duration>,
     /// How many rounds a push may be away from the open one.
     pub staleness: u64,
-    /// Binds each node to the worker of its first push, so that a Byzantine node fills only one place.
+    /// Binds each node to the worker of its first push, so that a Byzantine node counts as only one worker.
     pub one_worker_per_node: bool,
 }
 
@@ -57,7 +57,7 @@ pub struct Round {
     pub workers: Vec<usize>,
     /// The distance of each of these vectors from the aggregate. Empty while the round is open.
     pub distances: Vec<f64>,
-    /// The share of each in the aggregate. Empty while the round is open.
+    /// The weight of each of these vectors in the aggregate. Empty while the round is open.
     pub weights: Vec<f64>,
 }
 

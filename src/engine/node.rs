@@ -33,7 +33,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// How often the supervisor looks at the node.
+/// How often the supervisor checks the node.
 const TICK: Duration = Duration::from_millis(100);
 const RATE_TICKS: usize = 100;
 
@@ -48,7 +48,7 @@ pub(super) struct Access {
     pub verifier: Arc<quorate_replica::snapshots::Counts>,
     /// The number of operations at each of the last ticks.
     pub operations: Mutex<VecDeque<(Instant, u64)>>,
-    /// For the calls of a trusted transport, with what wakes the replica.
+    /// The channel for the calls of a trusted transport, with the doorbell that wakes the replica.
     pub transport: Option<(Sender<Request>, Arc<dyn Doorbell>)>,
 }
 
@@ -84,7 +84,7 @@ impl Access {
             _ => NodeState::Follower,
         }
     }
-    /// Whether the node may take snapshots when it likes. Otherwise its protocol schedules them.
+    /// Whether the node may take a snapshot at any time. Otherwise its protocol schedules them.
     pub fn schedules_snapshots(&self) -> bool {
         self.group.class.protocol.capabilities().state_transfer == StateTransfer::Trusted
     }
@@ -179,7 +179,8 @@ impl EmbeddedNode {
         })
     }
 
-    /// A node that is alone needs nobody's vote, so its caller may expect a leader after `start_node`.
+    /// In a cluster of one node, waits until it is the leader. It needs no other vote, so the caller may
+    /// expect a leader after `start_node`.
     pub fn await_own_election(&self, run: &Run, stop: &Receiver<()>) {
         let access = run.access.get().expect("the node has started");
         let until = Instant::now() + run.config.request_timeout();
@@ -229,7 +230,8 @@ impl EmbeddedNode {
         answer.is_ok()
     }
 
-    /// The node counts batches towards `snapshot_threshold`, which bounds the cost of snapshots under load. In a pause, commands count.
+    /// Requests a snapshot if the node is idle and has applied `snapshot_threshold` commands since the last
+    /// one. Under load the node itself counts batches instead, which bounds the cost of snapshots.
     fn compact(&mut self, run: &Run, access: &Access) {
         let (applied, snapshot) = {
             let journal = run.compacted_journal();
@@ -245,7 +247,8 @@ impl EmbeddedNode {
     }
 }
 
-/// Makes a refusal after a rollback permanent, as `quorate start` does, and gives the engine's cure for it.
+/// Converts a node's error. After a rollback, it makes the refusal permanent, as `quorate start` does, and
+/// replaces the advice with the engine's.
 fn explain(config: &Resolved, error: RunError) -> Error {
     let text = error.to_string();
     let unrecorded = safeguards::record_refusal(&config.node.dir, &error).err();

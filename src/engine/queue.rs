@@ -17,13 +17,13 @@ use std::time::Instant;
 
 /// The most bytes that wait in the queue. Further calls fail.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
-/// What a waiting command costs beside its bytes, about.
+/// The approximate memory that a waiting command needs in addition to its bytes.
 const COMMAND_OVERHEAD: usize = 32;
 /// A batch takes no command that would bring it above this size, unless it is empty.
 const BATCH_BYTES_AIM: usize = 160 << 10;
 const BATCH_COMMANDS_MAX: u32 = 4096;
 
-/// What a batch asks for.
+/// The kind of the requests in a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
     Write,
@@ -56,7 +56,7 @@ struct State {
     is_closed: bool,
 }
 
-/// The numbers of [`Metrics`](super::Metrics) that the front agent keeps.
+/// The counters of [`Metrics`](super::Metrics) that the front end keeps.
 #[derive(Default)]
 pub(super) struct Counters {
     pub proposals: SharedCounter,
@@ -65,7 +65,7 @@ pub(super) struct Counters {
     pub batches_applied: SharedCounter,
     pub commit_nanos: SharedCounter,
     pub reads: SharedCounter,
-    /// Of writes and of reads. The front agent locks once per batch.
+    /// The latencies of writes and of reads. The front end locks once per batch.
     pub latencies: [Latencies; 2],
 }
 
@@ -135,7 +135,7 @@ impl Outcome {
     }
 }
 
-/// One command's claim on the outcome of its batch.
+/// A handle with which one command's caller waits for the outcome of its batch.
 pub(super) struct Ticket {
     outcome: Arc<Outcome>,
     pub position: u32,
@@ -165,7 +165,8 @@ impl Ticket {
 }
 
 impl Queue {
-    /// `doorbell` wakes the thread of the front agent. Without `is_batching`, every command is a batch of its own.
+    /// `doorbell` wakes the thread of the front end. Without `is_batching`, every command is a batch of its
+    /// own.
     pub fn new(doorbell: Arc<dyn Doorbell>, is_batching: bool) -> Queue {
         let commands_max = if is_batching { BATCH_COMMANDS_MAX } else { 1 };
         let (state, waiting, counters) = Default::default();
@@ -207,7 +208,8 @@ impl Queue {
         Ok(ticket)
     }
 
-    /// Queues a body of one command that shares no entry. A large one travels in parts, which have the same outcome.
+    /// Queues a body of one command, which shares its entry with no other. A large body is split into parts,
+    /// which have the same outcome.
     pub fn push_alone(&self, kind: Kind, body: Writer) -> Result<Ticket, Error> {
         let entries = if kind == Kind::Write && batch::INLINE_BYTES_MAX < body.size() {
             let mut upload = [0; _];

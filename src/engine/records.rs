@@ -25,7 +25,7 @@ pub(super) enum Table {
 pub(super) struct Records {
     pub keyspace: Keyspace,
     key: Vec<u8>,
-    /// Commands that wait for `flush`. The store prefetches for a batch of them.
+    /// Commands that wait for `flush`. They are batched so that the store can prefetch their keys.
     commands: Vec<u8>,
     replies: Replies,
 }
@@ -62,7 +62,8 @@ impl Records {
         }
     }
 
-    /// Runs a command of `models`, and appends its reply. A write has a `sender`, who may ask to be bound. A Byzantine node may send any bytes.
+    /// Runs a command of `models`, and appends its reply. For a write, `sender` has the submitting node, and
+    /// whether it asks to bind each node to one worker. A Byzantine node may send any bytes.
     pub fn run_on_model(&mut self, frame: &[u8], sender: Option<(NodeId, bool)>, out: &mut Vec<u8>) {
         let (mut frames, mut replies) = (batch::Frames::new(frame), Replies::default());
         let is_allowed = |command: &batch::Command<'_>| {
@@ -75,7 +76,8 @@ impl Records {
         };
         match sender {
             Some((node, asks)) => {
-                // The store binds workers to native clients. An engine has none, so their ids stand for its nodes.
+                // The store binds workers only to native clients. An engine has none, so its nodes use the
+                // ids of native clients.
                 let is_bound = asks || command.keys().any(|key| self.keyspace.binds_workers(key));
                 let node = NodeId(if is_bound { node.0.saturating_add(NODES_MAX as u8) } else { 0 });
                 let context = Context { origin: Origin { node, ..Origin::default() }, ..context() };
@@ -122,7 +124,8 @@ pub(super) fn is_on_models(op: Op) -> bool {
     op.group() == quorate_resp::command::Group::Model || op == Op::Del
 }
 
-/// There is no memory limit, and the keyspace gets its time from `advance`.
+/// The context for commands on the records. There is no memory limit, and the keyspace gets its time from
+/// `advance`.
 fn context() -> Context {
     Context {
         slot: Slot::ZERO,

@@ -23,7 +23,8 @@ use std::time::Duration;
 pub(super) const PERIOD: Duration = Duration::from_secs(2);
 const NOTICE_BYTES: usize = 8 + 8 + 64;
 
-/// It signs once per epoch, so that strangers cannot keep the node busy.
+/// Returns the callback that appends the notice. It signs only once per epoch, so that unauthenticated
+/// connections cannot keep the node busy.
 pub(super) fn notice(directory: &Directory) -> RefusalNotice {
     let (membership, cluster, mut signed) =
         (directory.membership().clone(), directory.config().cluster.id, (0, Vec::new()));
@@ -36,7 +37,8 @@ pub(super) fn notice(directory: &Directory) -> RefusalNotice {
     })
 }
 
-/// Asks on a thread of its own, because a silent member takes seconds. The channel gets a value if the node was removed, and then closes.
+/// Asks the members on a new thread, because a silent member delays the answer by seconds. The channel gets a
+/// value if the node was removed, and then closes.
 pub(super) fn inquire(
     config: &Arc<ConsensusConfig>,
     directory: &Directory,
@@ -79,7 +81,7 @@ fn sign(key: &SecretKey, cluster: ClusterId, epoch: u64, nodes: NodeSet) -> Vec<
     notice
 }
 
-/// Whether `from` attests that `node`, a member in `epoch`, is none in a later one.
+/// Whether `from` attests that `node`, which is a member in `epoch`, is not a member in a later epoch.
 fn shows_removal(notice: &[u8], cluster: ClusterId, from: &Member, (node, epoch): (NodeId, u64)) -> bool {
     let Some((body, signature)) = notice.split_last_chunk() else { return false };
     let ([later, nodes], []) = body.as_chunks() else { return false };

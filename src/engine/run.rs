@@ -1,7 +1,7 @@
-//! [`Run`]: one life of an engine's node, from `start_node` to its end, and the thread that supervises it.
+//! [`Run`]: one run of an engine's node, from `start_node` until it stops, and the thread that supervises it.
 //!
-//! The thread prepares the data directory, waits for an invitation if the node joins, starts the node, and ends it. Whatever ends the
-//! node, including a panic, becomes a value that the caller can read.
+//! The thread prepares the data directory, waits for an invitation if the node joins, starts the node, and
+//! stops it. Any failure of the node, including a panic, becomes a value that the caller can read.
 
 use super::directory::DataDirectory;
 use super::guest::Guest;
@@ -24,7 +24,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
-/// How often a waiting thread looks again.
+/// The polling interval of a waiting thread.
 pub(super) const POLL: Duration = Duration::from_millis(5);
 const WARNINGS_MAX: usize = 16;
 
@@ -79,7 +79,7 @@ impl Run {
         super::spawn("engine", body).map(|()| run)
     }
 
-    /// Makes the node end in order, without waiting for it.
+    /// Asks the node to stop gracefully, without waiting for it.
     pub fn request_stop(&self) {
         lock(&self.stop).take();
     }

@@ -1,4 +1,4 @@
-//! What an engine shows of itself: [`LogEntry`], [`NodeState`] and [`Metrics`].
+//! The types in which an engine reports its state: [`LogEntry`], [`NodeState`] and [`Metrics`].
 
 use bytes::Bytes;
 use quorate_core::base::Stamp;

@@ -1,7 +1,9 @@
-//! [`EngineTap`]: what an engine attaches to its replica. It feeds the [`Journal`], and delivers the calls of a trusted transport.
+//! [`EngineTap`] is the hook that an engine attaches to its replica. It feeds the [`Journal`], and delivers
+//! the calls of a *trusted transport*: the `request_vote` and `append_entries` calls with which the caller
+//! carries the protocol's messages itself.
 //!
-//! Calls reach the core one at a time, so a reply needs no id. The replica shows the tap only messages that its gate has released, so an
-//! answer is durable.
+//! Calls reach the protocol core one at a time, so a reply needs no id. The tap sees a message only after the
+//! log records that it depends on are durable, so every answer is durable.
 
 use super::journal::Journal;
 use super::run::Run;
@@ -21,7 +23,7 @@ use std::time::Duration;
 
 /// The most calls that wait for the replica.
 const CALLS_MAX: usize = 1024;
-/// Terms and indexes are below this, so that they can be added to.
+/// Terms and indexes must be below this, so that additions cannot overflow.
 const NUMBER_MAX: u64 = 1 << 61;
 const ROUND_MAX: u64 = 1 << 30;
 const AHEAD_MAX: u64 = 1000;
@@ -46,7 +48,7 @@ pub(super) struct EngineTap {
     current: Option<Delivered>,
 }
 
-/// The call that the core has.
+/// The call that the protocol core is handling.
 struct Delivered {
     from: MemberId,
     /// The answer that means success. A higher slot does too.
@@ -88,7 +90,8 @@ impl EngineTap {
     }
 
     fn next_call(&mut self, now: Instant) -> Option<(MemberId, Call)> {
-        // The caller hears the answer a turn after the core gave it, when the replica has published its new state.
+        // The caller gets the answer one turn after the core gave it, when the replica has published its new
+        // state.
         if let Some(ended) = self.current.take_if(|call| call.answer.is_some() || call.until <= now) {
             let late =
                 || Error::Indeterminate("no durable answer within request_timeout_ms; check the disk".into());
@@ -213,7 +216,8 @@ pub(super) fn check_numbers(term: u64, others: &[(&str, u64)]) -> Result<(), Err
     }
 }
 
-/// The caller's entries as the core's. Each is a batch of one command, so that its index is its slot.
+/// Converts the caller's entries to the core's. Each becomes a batch of one command, so that its index equals
+/// its slot.
 pub(super) fn entries(previous: u64, entries: &[LogEntry]) -> Result<Vec<Entry>, Error> {
     let convert = |(entry, index): (&LogEntry, u64)| {
         let millis = (entry.timestamp * 1000.0).round();
@@ -242,7 +246,8 @@ pub(super) fn entries(previous: u64, entries: &[LogEntry]) -> Result<Vec<Entry>,
             slot: Slot(index),
             stamp: Stamp(millis as u64),
             kind: EntryKind::Batch,
-            // No node uses this lane. Terms and indexes rise along the log, so no entry counts as a duplicate.
+            // No node uses this front-end id (`lane`). Terms and indexes rise along the log, so no entry
+            // counts as a duplicate.
             origin: Origin { node: NodeId(1), lane: 1, boot: entry.term },
             sequence: index,
             min_pending: index,

@@ -2,7 +2,7 @@
 
 use quorate_resp::parse::Parser;
 
-/// The arguments of a command, its name at 0.
+/// The arguments of a command. Index 0 is the command's name.
 #[derive(Clone, Copy)]
 pub(crate) struct Args<'a> {
     pub(crate) parser: &'a Parser,
@@ -14,7 +14,7 @@ impl<'a> Args<'a> {
     pub fn len(&self) -> usize {
         self.parser.count()
     }
-    /// Panics when there are not so many.
+    /// Panics if `index` is out of range.
     #[inline]
     pub fn at(&self, index: usize) -> &'a [u8] {
         self.parser.arg(self.bytes, index)
@@ -26,7 +26,7 @@ impl<'a> Args<'a> {
     pub fn from(&self, first: usize) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone + use<'a> {
         self.parser.args(self.bytes, first)
     }
-    /// Whether the argument is this word, in letters of either case.
+    /// Whether the argument equals `word`, ignoring ASCII case.
     pub fn is(&self, index: usize, word: &str) -> bool {
         self.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
     }

@@ -15,7 +15,8 @@ pub enum Passwordless {
     CertifiedAsDefault,
 }
 
-/// What the client port may use. Each limit has its own error, or holds the client back by not reading from it.
+/// The settings and limits of the client port. Each limit either has its own error, or applies backpressure
+/// by not reading from the client.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// `host:port`, or a path (Unix socket).
@@ -24,38 +25,46 @@ pub struct Options {
     pub password: Option<String>,
     /// Who may log in as a user without a password.
     pub passwordless: Passwordless,
-    /// Of one command. Passing them costs the connection, as in Redis: the stream has lost its place.
+    /// The size limits of one command. As in Redis, exceeding them closes the connection, because the start
+    /// of the next command is unknown.
     pub limits: Limits,
-    /// Most connections; the next gets `-ERR max number of clients reached`.
+    /// The maximum number of connections. The next one gets `-ERR max number of clients reached`.
     pub connections_max: usize,
-    /// Most unanswered commands of a connection; it is not read from while it has more (and the client's writes wait).
+    /// The maximum number of unanswered commands of a connection. While it has more, it is not read from, so
+    /// the client's writes wait.
     pub pipeline_max: u64,
-    /// Most commands of a connection in one turn, so that a busy one does not starve the others.
+    /// The maximum number of commands of a connection in one turn, so that a busy connection does not starve
+    /// the others.
     pub turn_commands_max: usize,
-    /// A batch is closed when it has so many bytes. One command may be longer.
+    /// A batch is closed when it has this many bytes. One command may be longer.
     pub batch_bytes_max: usize,
-    /// Most bytes of batches that are not answered; beyond it commands get `-OVERLOADED`.
+    /// The maximum bytes of unanswered batches. Beyond it, commands get `-OVERLOADED`.
     pub pending_bytes_max: u64,
-    /// Most bytes of unfinished commands of all connections; the command that passes it gets `-OVERLOADED`, and its connection is
-    /// closed, for the rest of the command could not be told from the next.
+    /// The maximum bytes of partly received commands over all connections. The command that exceeds it gets
+    /// `-OVERLOADED`. Its connection is closed, because the rest of the command could not be distinguished
+    /// from the next one.
     pub partial_bytes_max: usize,
-    /// Most bytes of replies of a connection that are made and unsent, or on their way: a command whose reply may not fit waits, and
-    /// the connection is not read from meanwhile. A connection with nothing on its way may always have one command.
+    /// The maximum bytes of a connection's replies that are unsent or still expected. A command whose reply
+    /// may not fit waits, and the connection is not read from meanwhile. A connection with no outstanding
+    /// replies may always submit one command.
     pub unsent_bytes_max: u64,
-    /// Most unsent bytes of all connections; while there are more, those that have a share wait, and are closed after a second in
-    /// which they take none.
+    /// The maximum unsent bytes over all connections. While it is exceeded, connections with unsent replies
+    /// wait, and are closed after a second in which they read none.
     pub unsent_bytes_total_max: u64,
-    /// Most bytes of commands buffered for a connection that writes on without reading its replies (`conn_id::backlog`).
+    /// The maximum bytes of commands buffered for a connection that keeps writing without reading its
+    /// replies.
     pub backlog_bytes_max: usize,
     /// The limit on the bytes of such commands over all connections.
     pub backlog_bytes_total_max: usize,
-    /// A connection that must wait because of its unsent replies, and takes none of them for so long, is closed.
+    /// A connection that must wait because of its unsent replies, and reads none of them for this long, is
+    /// closed.
     pub stall_max: Duration,
     /// A subscriber is disconnected when a message would take its unread bytes above this.
     pub subscriber_bytes_max: u64,
-    /// The first value of `notify-keyspace-events`.
+    /// The initial value of `notify-keyspace-events`.
     pub notify_keyspace_events: String,
-    /// Reads go the way of writes, so that every replica answers them. With `Take::routing`, each group decides this itself.
+    /// Reads go through the log like writes, so that every replica answers them. With `Take::routing`, each
+    /// group decides this itself.
     pub reads_in_log: bool,
     /// `CLUSTER` names one master for all partitions. Every node answers `DBSIZE`, `KEYS` and `SCAN` for the whole cluster, and cannot
     /// tell whether its client also asks the other masters.

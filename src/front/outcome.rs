@@ -12,7 +12,8 @@ pub(crate) enum Outcome {
     Replies(Bytes, Vec<u32>),
     /// One error for every command.
     Failed(Failure),
-    /// The outcomes of the commands at these positions. The others follow, and no longer count as in flight.
+    /// The outcomes of the commands at these positions. The outcomes of the other commands follow later, but
+    /// those commands no longer count as in flight.
     Parts(Vec<(Range<u32>, Outcome)>),
 }
 
@@ -69,7 +70,7 @@ pub(crate) type Key = (GroupId, Kind, u64);
 /// The outcome of a batch, in the numbering of the front end that made it.
 pub(crate) type Finished = (Kind, u64, Outcome);
 
-/// Why a chunk was not stored, or may not have been.
+/// Why a chunk of a large command was not stored, or may not have been.
 #[derive(Debug)]
 pub(crate) struct ChunkError {
     /// The reply to the whole command, which has certainly not run.

@@ -1,10 +1,13 @@
-//! Answers only what other replicas confirm: the node as a client of its group, for clients that cannot ask several nodes themselves.
+//! Verifies a node's replies against those of other replicas, on behalf of clients that cannot ask several
+//! nodes themselves.
 //!
-//! [`Verifier`] holds back what the own store replied to a batch until enough replicas, this one among them, have the same replies: of
-//! `f + 1` one is correct. It holds as many batches as the front has under way, and for each at most one word a replica.
+//! [`Verifier`] holds back the local store's replies to a batch until enough replicas, including this one,
+//! report the same replies: at least one of `f + 1` is correct. It holds as many batches as the front end has
+//! in flight, and at most one vote per replica for each.
 //!
-//! A batch takes effect in one epoch, which every word about it names. Its members alone are counted, and as many must agree as it asks
-//! for, also when the next one has begun meanwhile: then some of them may be gone, and what too few have confirmed ends as unknown.
+//! A batch takes effect in one epoch, which every vote on it names. Only that epoch's members count, and its
+//! threshold applies even if the next epoch has begun meanwhile. Some of those members may then be gone, and
+//! a batch that too few confirm ends with an unknown outcome.
 
 use crate::outcome::Outcome;
 use bytes::Bytes;
@@ -17,39 +20,39 @@ use std::time::Duration;
 /// The settings for verifying replies against other replicas.
 #[derive(Clone, Debug)]
 pub struct Verification {
-    /// This node's id.
     pub me: NodeId,
-    /// With whom the group began.
+    /// The group's initial voters.
     pub first: VoterSet,
-    /// Reads of native clients need not be ordered.
+    /// Whether the reads of native clients may bypass the log. This affects how many replies must agree.
     pub fast_reads: bool,
-    /// How long the own reply waits for the others; then its outcome is unknown to the client.
+    /// How long the local reply waits for confirmation. After that, the client is told that the outcome is
+    /// unknown.
     pub within: Duration,
 }
 
-/// In which epoch a batch took effect, and the digest of the replies.
+/// The epoch in which a batch took effect, and the digest of its replies.
 type ReplyDigest = (u64, Digest);
 
-/// What the own store replied.
+/// The local store's replies to a batch.
 #[derive(Debug)]
-struct Own {
+struct LocalReply {
     replies: Bytes,
     ends: Vec<u32>,
     digest: ReplyDigest,
     at: Instant,
-    /// Who has a voice, and how many of them must agree.
+    /// The replicas whose votes count. `enough` of them must agree.
     voters: NodeSet,
     enough: usize,
 }
 
-/// A batch that is not answered.
+/// A batch whose replies are not yet verified.
 #[derive(Debug, Default)]
 struct Unverified {
-    own: Option<Own>,
+    own: Option<LocalReply>,
     tally: Tally<ReplyDigest>,
 }
 
-/// The batches of writes on their way to their clients.
+/// Holds back the replies to write batches until they are verified.
 #[derive(Debug)]
 pub(super) struct Verifier {
     settings: Verification,
@@ -64,7 +67,8 @@ impl Verifier {
     pub fn new(settings: Verification) -> Verifier {
         Verifier { settings, open: SortedMap::new(), contradicted: 0, unconfirmed: 0 }
     }
-    /// The own store's replies, and where each ends. Gives back what may be answered now.
+    /// Records the local store's replies, and the end offset of each. Returns the batch's outcome if it is
+    /// now decided.
     pub fn replied(
         &mut self,
         at: Instant,
@@ -79,10 +83,11 @@ impl Verifier {
         let (digest, enough) = ((epoch, Digest::of(&replies)), replies_needed(quorum, fast_reads));
         let batch = self.open.entry(number).or_default();
         batch.tally.hear(me, digest);
-        batch.own = Some(Own { replies, ends, digest, at, voters, enough });
+        batch.own = Some(LocalReply { replies, ends, digest, at, voters, enough });
         self.try_decide(number)
     }
-    /// Another replica's word about a batch that is not answered. Gives back what may be answered now.
+    /// Records another replica's vote on an unanswered batch. Returns the batch's outcome if it is now
+    /// decided.
     pub fn attested(&mut self, number: u64, from: NodeId, digest: ReplyDigest) -> Option<Outcome> {
         if from == self.settings.me {
             return None;
@@ -90,7 +95,7 @@ impl Verifier {
         self.open.entry(number).or_default().tally.hear(from, digest);
         self.try_decide(number)
     }
-    /// A batch is answered by other means.
+    /// Drops a batch that was answered by other means.
     pub fn forget(&mut self, number: u64) {
         self.open.remove(&number);
     }
@@ -108,7 +113,8 @@ impl Verifier {
         self.contradicted += 1;
         Some(Outcome::Failed(Failure::Unverified))
     }
-    /// A batch whose own reply has waited too long, with its outcome: the others may never have applied it one by one.
+    /// Returns a batch whose local reply has waited too long, with its outcome. Confirmations may never come,
+    /// because the other replicas may have skipped the batch by loading a snapshot.
     pub fn expire(&mut self, now: Instant) -> Option<(u64, Outcome)> {
         let within = self.settings.within;
         let late = |batch: &Unverified| batch.own.as_ref().is_some_and(|own| within <= now.since(own.at));
@@ -119,7 +125,7 @@ impl Verifier {
     }
     /// When `expire` has something to do.
     pub fn deadline(&self) -> Option<Instant> {
-        // The store replies to batches in their order, so the first that it replied to has waited longest.
+        // The store replies to batches in order, so the first with a local reply has waited longest.
         let oldest = self.open.values().find_map(|batch| batch.own.as_ref());
         oldest.map(|own| own.at.after(self.settings.within))
     }
@@ -132,7 +138,7 @@ mod tests {
     const WITHIN: Duration = Duration::from_secs(2);
     const ME: NodeId = NodeId(1);
 
-    /// An epoch of the nodes from 1 on.
+    /// The voter set of an epoch with the nodes `1..=nodes`.
     fn voter_set(epoch: u64, nodes: u8, faulty: u8) -> VoterSet {
         VoterSet { epoch, nodes: (1..=nodes).map(NodeId).collect(), faulty }
     }
@@ -169,20 +175,20 @@ mod tests {
     }
 
     #[test]
-    fn the_client_gets_the_right_answer_although_a_replica_lies() {
+    fn the_client_gets_the_right_answer_despite_a_byzantine_replica() {
         let mut verifier = verifier();
         assert!(verifier.attested(1, NodeId(4), wrong()).is_none());
         assert!(reply(&mut verifier, 1).is_none());
         assert!(verifier.attested(1, NodeId(4), right()).is_none(), "who has lied has spoken");
         assert!(is_answered(verifier.attested(1, NodeId(3), right())));
         assert_eq!((verifier.open.len(), verifier.contradicted), (0, 0));
-        // The words may come before the own reply.
+        // The votes may arrive before the local reply.
         assert!(verifier.attested(2, NodeId(2), right()).is_none());
         assert!(is_answered(reply(&mut verifier, 2)));
     }
 
     #[test]
-    fn the_own_word_counts_once_and_nobody_can_speak_for_this_node() {
+    fn the_local_vote_counts_once_and_no_peer_can_vote_for_this_node() {
         let mut verifier = verifier();
         assert!(verifier.attested(1, ME, right()).is_none());
         assert!(reply(&mut verifier, 1).is_none());
@@ -214,10 +220,11 @@ mod tests {
     }
 
     #[test]
-    fn words_of_two_epochs_do_not_add_up() {
+    fn votes_of_two_epochs_do_not_add_up() {
         let mut verifier = verifier_of(voter_set(0, 7, 2), false);
         let next = voter_set(1, 7, 2);
-        // Whoever names another epoch than the batch took effect in lies, though the replies are equal.
+        // A vote that names another epoch than the batch took effect in is faulty, even though the replies
+        // are equal.
         assert!(reply_in(&mut verifier, 1, Some(next)).is_none());
         assert!(verifier.attested(1, NodeId(2), right_in(0)).is_none());
         assert!(verifier.attested(1, NodeId(3), right_in(1)).is_none());
@@ -229,12 +236,12 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_needs_as_many_as_its_own_epoch_asks_for_and_of_its_members() {
+    fn a_batch_needs_enough_votes_from_the_members_of_its_own_epoch() {
         let (seven, four) = (voter_set(0, 7, 2), voter_set(1, 4, 1));
         for (fast_reads, needed, then) in [(false, 3, 2), (true, 5, 3)] {
             let mut verifier = verifier_of(seven, fast_reads);
             assert!(reply_in(&mut verifier, 1, None).is_none());
-            // Fewer may lie in the next epoch, and there fewer are asked for.
+            // The next epoch tolerates fewer faults, so its batches need fewer votes.
             assert!(reply_in(&mut verifier, 2, Some(four)).is_none());
             assert!(verifier.attested(2, NodeId(7), right_in(1)).is_none(), "it has left");
             let confirmed = |verifier: &mut Verifier, number, epoch| {
@@ -251,7 +258,7 @@ mod tests {
         assert!(reply(&mut verifier, 1).is_none() && reply(&mut verifier, 2).is_none());
         assert!(is_answered(reply_in(&mut verifier, 3, Some(voter_set(1, 1, 0)))), "it is alone there");
         assert!(is_answered(verifier.attested(1, NodeId(2), right())));
-        // The others have left, or say what counts no more.
+        // The other replicas have left, or vote for an epoch that does not count.
         assert!(verifier.attested(2, NodeId(2), right_in(1)).is_none());
         let expired = verifier.deadline().and_then(|at| verifier.expire(at));
         assert!(matches!(expired, Some((2, Outcome::Failed(Failure::Indeterminate)))));

@@ -71,7 +71,7 @@ mod tests {
     use crate::resp_client::Reply;
 
     #[test]
-    fn missing_commands_and_writes_are_told_from_the_rest() {
+    fn classifies_missing_commands_and_writes() {
         let calls = "get:1 set:2 del:4 pfadd:8 sort:0 xgroup|create:16 function|load:32 function|list:64 JSON.GET:128 psync:256";
         let lines = calls.split(' ').map(|it| format!("cmdstat_{},usec=1\r\n", it.replace(':', ":calls=")));
         let statistics = Statistics::of(&Info::parse(&Reply::Text(String::from_iter(lines).into())));

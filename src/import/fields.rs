@@ -8,7 +8,8 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// Each field arrives together with its expiry time, so an interrupted import leaves none that never expires.
+/// Copies each field together with its expiry time, so that an interrupted import leaves no field that never
+/// expires.
 pub fn copy(target: &mut Target, value: &mut Replacement, mut fields: Vec<ExpiringField>) {
     fields.sort_by_key(|field| field.deadline);
     for fields in fields.chunk_by(|a, b| a.deadline == b.deadline) {
@@ -72,7 +73,7 @@ pub struct Deadlines(Option<Rc<RefCell<BTreeMap<u64, usize>>>>);
 impl Deadlines {
     const HORIZON_MS: u64 = 60 * 60 * 1000;
 
-    /// The same with those of `piece`. Clones share the counts.
+    /// Returns these deadlines with those of `piece` added. Clones share the counts.
     pub fn after(&self, piece: &Piece) -> Deadlines {
         let Piece::ExpiringFields(fields) = piece else { return self.clone() };
         let (counts, horizon) = (self.0.clone().unwrap_or_default(), now_ms() + Deadlines::HORIZON_MS);

@@ -14,7 +14,7 @@ use std::io::{self, BufRead, Read};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
-/// Beyond it the stream is not read, and waits in the source's buffer.
+/// Above this backlog the stream is not read, and waits in the source's buffer.
 const BACKLOG_BYTES_MAX: usize = 128 << 20;
 
 #[derive(Default)]
@@ -70,7 +70,7 @@ pub struct Follower {
 }
 
 impl Follower {
-    /// It sees every change after it has returned.
+    /// Connects as a replica. Every change after this call returns is seen.
     pub fn start(live: &mut Live) -> Result<Follower, Failure> {
         let guard = Guard::of(live)?;
         let (mut reader, snapshot) =
@@ -134,7 +134,7 @@ impl Follower {
 struct Reader {
     connection: Connection,
     server: Server,
-    /// For questions about commands.
+    /// A second connection, for `COMMAND` queries.
     second: Option<Connection>,
     /// The source's `COMMAND INFO` of each command.
     layouts: BTreeMap<Vec<u8>, Reply>,
@@ -231,7 +231,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Importing it instead would make the source buffer all changes until the whole copy is done.
+    /// Discards the snapshot. Importing it would make the source buffer all changes until the whole copy is
+    /// done.
     fn skip_snapshot(&mut self, snapshot: Snapshot) -> io::Result<()> {
         let Snapshot { line, start, prefix, .. } = snapshot;
         let Some(mark) = line.trim_ascii_end().strip_prefix(b"$EOF:") else {
@@ -249,7 +250,7 @@ impl Reader {
         Ok(())
     }
 
-    /// The source may have closed the connection while it was idle.
+    /// Sends a query on the second connection, and reconnects if the source closed it while it was idle.
     fn ask(&mut self, argv: &[&[u8]]) -> io::Result<Reply> {
         match self.second.as_mut().map(|connection| connection.ask(argv)) {
             Some(Ok(reply)) => Ok(reply),
@@ -321,7 +322,8 @@ impl Reader {
     }
 }
 
-/// Every snapshot for a replica is longer, and has the property below within it.
+/// Every snapshot for a replica is longer than this, and has the property `repl-stream-db` within this
+/// prefix.
 const SNAPSHOT_PREFIX_BYTES: u64 = 128;
 
 /// `SYNC` does not reply with the offset, but the snapshot has it in a property that ends soon after `prefix`.

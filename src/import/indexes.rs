@@ -1,4 +1,4 @@
-//! Makes `FT.CREATE` of what `FT.INFO` says.
+//! Copies search indexes, by building `FT.CREATE` commands from the output of `FT.INFO`.
 
 use super::live::Live;
 use super::resp_client::Reply;

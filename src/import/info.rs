@@ -1,4 +1,4 @@
-//! [`Info`]: what a server says about itself.
+//! [`Info`]: a server's parsed reply to `INFO`.
 
 use super::resp_client::Reply;
 use std::collections::BTreeMap;

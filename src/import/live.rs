@@ -71,7 +71,7 @@ impl Live {
         work(&mut self.connection).map_err(|error| self.server.failure(&error))
     }
 
-    /// In database 0.
+    /// Runs a command in database 0.
     pub(crate) fn ask(&mut self, argv: &[&[u8]]) -> Result<Reply, Failure> {
         self.ask_in(0, argv)
     }

@@ -13,11 +13,11 @@ use std::rc::Rc;
 
 /// A larger value is not written in one transaction, which would hold up other clients.
 const TRANSACTION_BYTES_AIM: usize = 256 << 10;
-/// What a word takes in a transaction besides its bytes.
+/// The size that an argument takes in a transaction besides its bytes.
 const ARG_BYTES: usize = 16;
 const SUFFIX: &[u8] = b".quorate-import";
 
-enum Way {
+enum Strategy {
     /// The commands are collected, up to this many bytes.
     Transaction(usize),
     /// They are sent for the key with this name.
@@ -28,7 +28,7 @@ enum Way {
 
 pub struct Replacement {
     key: Rc<Key>,
-    way: Way,
+    strategy: Strategy,
     commands: Vec<Command>,
     bytes: usize,
     /// `Target::refused_keys` before the first command that was sent.
@@ -46,30 +46,31 @@ fn staging_name(key: &[u8]) -> Vec<u8> {
 
 impl Replacement {
     pub fn new(key: Rc<Key>) -> Replacement {
-        let way = Way::Transaction(TRANSACTION_BYTES_AIM);
-        Replacement { key, way, commands: Vec::new(), bytes: 0, refused_before: 0, failure: None }
+        let strategy = Strategy::Transaction(TRANSACTION_BYTES_AIM);
+        Replacement { key, strategy, commands: Vec::new(), bytes: 0, refused_before: 0, failure: None }
     }
 
     /// Adds `command key args...`.
     pub fn write(&mut self, target: &mut Target, command: &'static str, args: &[&[u8]]) {
-        match &self.way {
-            Way::Direct(name) => target.write_as(&self.key, name, command, args),
-            Way::Refused => {}
-            &Way::Transaction(bytes_max) => {
+        match &self.strategy {
+            Strategy::Direct(name) => target.write_as(&self.key, name, command, args),
+            Strategy::Refused => {}
+            &Strategy::Transaction(bytes_max) => {
                 let argv = args.iter().copied().chain([&self.key.name[..]]);
                 self.bytes += argv.map(|arg| arg.len() + ARG_BYTES).sum::<usize>();
                 self.commands.push((command, args.iter().map(|arg| arg.to_vec()).collect()));
                 if bytes_max < self.bytes {
-                    self.failure = self.choose_way(target, true).err();
+                    self.failure = self.choose_strategy(target, true).err();
                 }
             }
         }
     }
 
-    /// Call it if a small transaction will not do. `may_replace` is false for a value of which parts are left out.
-    fn choose_way(&mut self, target: &mut Target, may_replace: bool) -> Result<(), Failure> {
+    /// Chooses how to write a value that does not fit a small transaction. `may_replace` is false if parts of
+    /// the value are left out.
+    fn choose_strategy(&mut self, target: &mut Target, may_replace: bool) -> Result<(), Failure> {
         let (Key { database, name, .. }, commands) = (&*self.key.clone(), std::mem::take(&mut self.commands));
-        self.way = Way::Refused;
+        self.strategy = Strategy::Refused;
         let name = if target.ask(*database, &[b"EXISTS", name])?.is("0") {
             name.clone()
         } else if !may_replace {
@@ -77,7 +78,7 @@ impl Replacement {
         } else if let Some(staging) = self.staging(target)? {
             staging
         } else if self.bytes <= STAGED_COMMAND_BYTES_MAX / 2 && target.has_transactions()? {
-            (self.way, self.commands) = (Way::Transaction(STAGED_COMMAND_BYTES_MAX / 2), commands);
+            (self.strategy, self.commands) = (Strategy::Transaction(STAGED_COMMAND_BYTES_MAX / 2), commands);
             return Ok(());
         } else {
             let why = "not replaced, because that needs RENAME, or MULTI for a value of up to 32 MiB; delete the key first";
@@ -89,7 +90,7 @@ impl Replacement {
         for (command, args) in &commands {
             target.write_as(&self.key, &name, command, &Vec::from_iter(args.iter().map(Vec::as_slice)));
         }
-        self.way = Way::Direct(name);
+        self.strategy = Strategy::Direct(name);
         Ok(())
     }
 
@@ -100,15 +101,17 @@ impl Replacement {
         Ok((!matches!(reply, Reply::Error(text) if !text.contains("no such key"))).then_some(name))
     }
 
-    /// Replaces the old value. One that `is_whole` denies is written only if there is no old one.
+    /// Replaces the old value. Unless `is_whole`, the value is written only if the key does not exist.
     pub fn finish(mut self, target: &mut Target, is_whole: bool) -> Result<(), Failure> {
         self.failure.take().map_or(Ok(()), Err)?;
         if !self.commands.is_empty() && !(is_whole && target.has_transactions()?) {
-            self.choose_way(target, is_whole)?;
+            self.choose_strategy(target, is_whole)?;
         }
-        match self.way {
-            Way::Transaction(_) if !self.commands.is_empty() => target.replace(&self.key, &self.commands),
-            Way::Direct(staging) if staging != self.key.name => {
+        match self.strategy {
+            Strategy::Transaction(_) if !self.commands.is_empty() => {
+                target.replace(&self.key, &self.commands)
+            }
+            Strategy::Direct(staging) if staging != self.key.name => {
                 let (database, flushed) = (self.key.database, target.flush());
                 if flushed.is_err() || !is_whole || self.refused_before != target.refused_keys {
                     target.discard(database, &staging);

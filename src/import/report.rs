@@ -4,7 +4,7 @@ use quorate_resp::rdb::Key;
 use std::collections::BTreeMap;
 
 const REASONS_MAX: usize = 100;
-/// For each reason.
+/// The maximum number of names kept for each reason.
 pub const NAMES_MAX: usize = 10_000;
 const NAME_BYTES_MAX: usize = 200;
 

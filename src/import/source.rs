@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 /// An idle master pings its replicas every 10 s by default.
 const MASTER_SILENCE_MAX: Duration = Duration::from_secs(25);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// A replica that applies no write for so long has worked off its backlog.
+/// A replica that applies no write for this long has worked off its backlog.
 const QUIET_TIME: Duration = Duration::from_secs(1);
 
 /// The counters of a server that its clients' writes change.
@@ -85,7 +85,7 @@ impl Live {
         Ok(Writes { saved, calls: self.statistics()?.writes(info.is_replica()) })
     }
 
-    /// Empty if the server keeps them to itself.
+    /// Returns the command statistics, which are empty if the server does not reveal them.
     pub fn statistics(&mut self) -> Result<Statistics, Failure> {
         Ok(Statistics::of(&Info::parse(&self.ask(&[b"INFO", b"commandstats"])?)))
     }

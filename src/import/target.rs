@@ -42,7 +42,7 @@ fn is_transient(error: &str) -> bool {
 /// A command's name, and its arguments after the key.
 pub(crate) type Command = (&'static str, Vec<Vec<u8>>);
 
-/// What else a check may get than the reply that it expects.
+/// The unexpected replies that a check accepts.
 pub(crate) enum Tolerance {
     None,
     /// An error, because the user's rules may not allow the command.
@@ -67,14 +67,14 @@ struct Step {
 
 #[derive(Default)]
 pub struct Target {
-    /// The first is in use.
+    /// The cluster's nodes. The first is in use.
     servers: Vec<Server>,
     connection: Option<Connection>,
     bytes: Vec<u8>,
     steps: Vec<Step>,
     /// The size of the replies that the steps expect.
     pub reply_bytes: usize,
-    /// Once there is one, nothing more is sent.
+    /// After a failure, nothing more is sent.
     failure: Option<Failure>,
     /// The errors of writes, which explain what the comparison finds.
     refusals: BTreeMap<String, String>,
@@ -179,7 +179,7 @@ impl Target {
         self.expect(key, command, args, |_| true);
     }
 
-    /// Like `write`, for a key that has this name for now.
+    /// Like `write`, for a key that is stored under the temporary `name`.
     pub(crate) fn write_as(&mut self, key: &Rc<Key>, name: &[u8], command: &str, args: &[&[u8]]) {
         self.push(Tolerance::None, key, &[&[command.as_bytes(), name], args].concat(), Box::new(|_| true));
         self.flush_if_full();
@@ -348,7 +348,7 @@ impl Target {
         }
     }
 
-    /// The comparison finds again every problem that still exists.
+    /// Starts the comparison with an empty report, because it finds every remaining problem again.
     pub fn begin_comparison(&mut self) {
         (self.is_comparing, self.report) = (true, Report::default());
     }

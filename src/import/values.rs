@@ -25,7 +25,7 @@ pub enum Pass {
     /// Estimates the memory that a copy would take.
     Measure,
     Copy,
-    /// Expiry times may differ by so many milliseconds.
+    /// Compares both sides. Expiry times may differ by this many milliseconds.
     Compare(u64),
 }
 
@@ -41,7 +41,7 @@ struct Position {
     deadlines: Deadlines,
     /// Its estimated size in the cluster.
     bytes: usize,
-    /// Set while all pieces look like a type whose commands are missing.
+    /// Set while all parts of the value look like a type whose commands Quorate lacks.
     disguise: Option<&'static str>,
 }
 
@@ -158,7 +158,8 @@ fn sizes(piece: &Piece) -> impl Iterator<Item = usize> {
     elements.iter().chain(entries.iter().flat_map(|entry| &entry.1)).chain(fields).map(Vec::len)
 }
 
-/// A node would close the connection on a larger value. The refusal of a document would not undo its transaction.
+/// Replaces a part that the cluster would refuse with `Omitted`. A node would close the connection on an
+/// oversized value, and refusing a document would not undo its transaction.
 fn admit(piece: Piece) -> Piece {
     if let Piece::Json(text) = &piece
         && serde_json::from_slice::<serde_json::Value>(text).is_err()
@@ -276,7 +277,7 @@ fn compare(target: &mut Target, key: &Rc<Key>, at: &Position, piece: Piece, tole
 }
 
 fn compare_group(target: &mut Target, key: &Rc<Key>, group: Group, consumer: Option<Consumer>) {
-    // These replies list all groups, or up to a piece of pending entries.
+    // These replies list all groups, or up to one chunk of pending entries.
     target.reply_bytes += 16 << 10;
     let Some(Consumer { name, pending, .. }) = consumer else {
         return target.expect(key, "XINFO GROUPS", &[], move |reply| {

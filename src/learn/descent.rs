@@ -10,9 +10,11 @@ pub struct Descent {
 }
 
 impl Descent {
-    /// Adds the gradient to the decayed velocity, and moves the parameters against that.
+    /// Adds the gradient to the decayed velocity, and moves the parameters in the direction opposite to the
+    /// new velocity.
     ///
-    /// All three are equally many finite little-endian float32 values. The results saturate, so they are finite too.
+    /// The three slices hold the same number of finite little-endian float32 values. The results saturate, so
+    /// they are finite too.
     pub fn apply(self, gradient: &[u8], velocity: &mut [u8], parameters: &mut [u8]) {
         let (read, saturate) = (f32::from_le_bytes, |value: f32| value.clamp(f32::MIN, f32::MAX));
         let state = velocity.as_chunks_mut().0.iter_mut().zip(parameters.as_chunks_mut().0);

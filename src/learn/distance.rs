@@ -75,7 +75,8 @@ fn sum(a: &[f32], b: &[f32], term: impl Fn(f32, f32) -> f32) -> f32 {
             lanes[lane] += term(a[lane], b[lane]);
         }
     }
-    // Otherwise the compiler lays out the loop above to suit the additions below, in narrow registers.
+    // Without `black_box`, the compiler arranges the loop above to suit the additions below, in narrow
+    // registers.
     let lanes = std::hint::black_box(lanes);
     let eight: [f32; 8] =
         std::array::from_fn(|i| (lanes[i] + lanes[i + 16]) + (lanes[i + 8] + lanes[i + 24]));

@@ -1,4 +1,4 @@
-//! Vectors as bytes.
+//! Converts float vectors to bytes.
 
 /// The values as little-endian bytes, without a copy.
 pub fn bytes_of(values: &[f32]) -> &[u8] {

@@ -43,7 +43,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// `lua-src` can build its sources, but does not say where they are. The compiler's dependency file of such a build does.
+/// Finds the directory of the Lua sources. `lua-src` can build them but does not expose their path, so this
+/// builds them and reads the compiler's dependency file.
 fn find_sources(out: &Path) -> Result<PathBuf, Box<dyn Error>> {
     let flags = format!("{} -MMD", env::var("CFLAGS").unwrap_or_default());
     // SAFETY: this process has only one thread.

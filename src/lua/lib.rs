@@ -19,14 +19,14 @@ unsafe extern "C" {
     safe fn meter_stop() -> u64;
 }
 
-/// Measures the Lua states of this thread, which may have one meter at a time.
+/// Counts the work of this thread's Lua states. A thread may have only one meter at a time.
 ///
-/// While it exists, Lua also hashes all bytes of a table key, rehashes less often and compiles long conditions in linear time.
-/// Without one, Lua gives the results of the stock interpreter.
+/// While a meter exists, Lua also hashes all bytes of a table key, rehashes less often and compiles long
+/// conditions in linear time. Without one, Lua gives the results of the stock interpreter.
 pub struct Meter(PhantomData<*const ()>);
 
 impl Meter {
-    /// Call it before the Lua state is made.
+    /// Enables metering on this thread. Call it before the Lua state is created.
     pub fn enable() -> Meter {
         meter_enable(true);
         Meter(PhantomData)
@@ -37,7 +37,8 @@ impl Meter {
     pub fn start(&self, steps: u32) {
         meter_start(steps);
     }
-    /// The steps since `start`, or 0 if it was not counting. If they exceed the limit, Lua's results must be discarded.
+    /// Stops counting. Returns the steps since `start`, or 0 if the meter was not started. If they exceed the
+    /// limit, Lua's results must be discarded.
     pub fn stop(&self) -> u64 {
         meter_stop()
     }

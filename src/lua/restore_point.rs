@@ -1,4 +1,4 @@
-//! [`RestorePoint`]: makes a used Lua state equal to a new one, down to its memory use and the order of its hash chains.
+//! [`RestorePoint`]: rolls a used Lua state back to an earlier moment, exactly, down to its memory use and the order of its hash chains.
 
 use mlua::Lua;
 use std::ffi::c_void;
@@ -12,7 +12,8 @@ unsafe extern "C" {
     fn checkpoint_free(saved: NonNull<c_void>);
 }
 
-/// The handles that may exist at once, beside those of the checkpoint, in a state that is to be restored.
+/// The number of `mlua` handles that may exist at once in a state that is to be restored, beside those that
+/// existed at the restore point.
 const SPARE_HANDLES: usize = 32;
 
 /// A Lua state as it was at one moment. `rollback.c` has the mechanism.
@@ -23,13 +24,15 @@ pub struct RestorePoint {
     bytes: usize,
 }
 
-/// Marks a state with a checkpoint. Restoring one would free the objects of a later one.
+/// Marks a Lua state that has a restore point. It may not get a second one, because restoring the earlier
+/// would free the objects of the later.
 struct Taken;
 
 impl RestorePoint {
-    /// Collects the garbage, stops the collector and removes the memory limit. `None` during a call, or if the state has had a checkpoint.
+    /// Collects the garbage, stops the collector, removes the memory limit and saves the state. Returns
+    /// `None` during a call, or if the state has had a restore point before.
     ///
-    /// It leaves room for `strings` more than a run needs.
+    /// The string table is sized for `strings` more strings than an ordinary script run needs.
     pub fn take(lua: &Lua, strings: u32) -> Option<RestorePoint> {
         if lua.set_app_data(Taken).is_some() {
             return None;
@@ -49,7 +52,8 @@ impl RestorePoint {
         Some(RestorePoint { lua: lua.clone(), state, saved, bytes: lua.used_memory() })
     }
 
-    /// Runs `load`, and then makes room for a run if that is needed. It removes the memory limit.
+    /// Runs `load`, and then grows the string table if a script run would no longer fit. Removes the memory
+    /// limit.
     pub fn extend<R>(&self, load: impl FnOnce() -> mlua::Result<R>) -> mlua::Result<R> {
         self.lua.set_memory_limit(0)?;
         let loaded = load()?;
@@ -59,15 +63,16 @@ impl RestorePoint {
         Ok(loaded)
     }
 
-    /// A checkpoint of the present state in place of this one. No script can tell whether it was called. `None` during a call.
+    /// Replaces this restore point with one of the current state. No script can tell whether it was called.
+    /// Returns `None` during a call.
     pub fn advance(self) -> Option<RestorePoint> {
         // SAFETY: `lua` keeps the state alive, and this allocates nothing in it.
         let saved = unsafe { checkpoint_take(self.state) }?;
         Some(RestorePoint { lua: self.lua.clone(), state: self.state, saved, bytes: self.lua.used_memory() })
     }
 
-    /// Undoes everything since the checkpoint. It fails after a collection, while a newer handle or userdata exists, and if the hash part
-    /// of an older table or the string table has been resized.
+    /// Undoes everything since the restore point. It fails after a garbage collection, while a newer handle
+    /// or userdata exists, and if the hash part of an older table or the string table has been resized.
     #[must_use]
     pub fn restore(&self) -> bool {
         // SAFETY: `lua` keeps the state alive. `mlua` refers to objects only through the registry and the stack of its own thread, and
@@ -78,7 +83,7 @@ impl RestorePoint {
 
 impl Drop for RestorePoint {
     fn drop(&mut self) {
-        // SAFETY: `checkpoint_take` has made it, and this is its only owner.
+        // SAFETY: `checkpoint_take` allocated `saved`, and this is its only owner.
         unsafe { checkpoint_free(self.saved) }
     }
 }

@@ -1,11 +1,14 @@
-//! A node that lies, for tests: the attacks of [`quorate_consensus::pbft::attacks`] stand between its replica and store, and everybody else, as
-//! they do in the simulated world. Everything else of the node is what it always is: links, tags, log. A simulated node that is correct has
-//! such a `Interceptor` too where others lie, and says all as it is: so they see what correct nodes tell each other.
+//! Makes a node Byzantine, for tests. An `Interceptor` applies the attacks of
+//! [`quorate_consensus::pbft::attacks`] to the messages that the node's replica and store exchange with
+//! others, as in the simulator. The rest of the node is unchanged: links, tags and log. In a simulation with
+//! Byzantine nodes, correct nodes have an `Interceptor` too. It changes nothing, but shows the attackers what
+//! correct nodes send each other.
 //!
-//! A HoneyBadger group gets the attacks of [`quorate_consensus::honeybadger::attacks`] in the same way. Each group in which the
-//! nodes are a tolerated minority is attacked, except hierarchical ones: `quorate_sim` makes whole regions attack those.
+//! A HoneyBadger group gets the attacks of [`quorate_consensus::honeybadger::attacks`] in the same way. Each
+//! group in which the Byzantine nodes are a tolerated minority is attacked, except hierarchical ones:
+//! `quorate_sim` makes whole regions attack those.
 //!
-//! `quorate start` makes one only where the cargo feature `byzantine` is built in.
+//! `quorate start` creates an interceptor only if the cargo feature `byzantine` is built in.
 
 pub use quorate_consensus::pbft::attacks::Attack;
 
@@ -34,19 +37,20 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-/// What a node is to do to its group.
+/// The attacks that a node is to run against its group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AttackPlan {
     /// The attacks to run, one after another.
     pub attacks: Vec<Attack>,
-    /// Of the attacks' dice: in which of its ways each goes about it.
+    /// Seeds the attacks' random choices.
     pub seed: u64,
-    /// It is honest until it is told to begin (`watch`); else it begins at once.
+    /// Whether the node stays correct until a signal starts the attacks (`watch`). Otherwise it starts at
+    /// once.
     pub waits: bool,
 }
 
 impl AttackPlan {
-    /// Each attack as one node plays it.
+    /// One coalition for each attack, with this node as its only member.
     pub fn attackers(&self, config: &Resolved, secret: &SecretKey) -> Vec<Coalition> {
         let alone = [(config.node.id, secret)];
         self.attacks
@@ -56,7 +60,7 @@ impl AttackPlan {
     }
 }
 
-/// What these nodes say when they play these attacks together, with their own keys and nobody else's.
+/// The attackers for these nodes running these attacks together. They have only these nodes' keys.
 pub(crate) fn attackers(
     config: &Resolved,
     sizes: &Sizes,
@@ -73,21 +77,21 @@ pub(crate) fn attackers(
     PbftAttackers::new(dice, nodes, pbft::Options::from_settings(&settings), keys, attacks)
 }
 
-/// Nodes that lie with one mind: what any of them hears all know, and each may think of what another is to say. In a process of its own a
-/// node is alone.
+/// Byzantine nodes that collude: they share all messages that any of them receives, and each may prepare
+/// messages for another to send. Outside the simulator a coalition has one node.
 #[derive(Clone)]
-pub struct Coalition(Arc<Mutex<Mind>>);
+pub struct Coalition(Arc<Mutex<CoalitionState>>);
 
-struct Mind {
+struct CoalitionState {
     /// By the id that messages carry, which includes the era. `None` for a group that is not attacked.
     groups: SortedMap<GroupId, Option<Faulty>>,
     /// Without it, only group 1 is attacked.
     plan: Option<Plan>,
-    /// Words of others than whoever thought of them.
+    /// Messages that one member has prepared for another to send.
     delegated: Vec<(GroupId, Outbound)>,
 }
 
-/// What it takes to attack a further group.
+/// The data needed to attack a further group.
 struct Plan {
     cluster: ClusterId,
     keys: Vec<(NodeId, SigningKey)>,
@@ -169,11 +173,11 @@ impl Faulty {
 }
 
 impl Coalition {
-    /// Those nodes whose keys `attackers` have.
+    /// A coalition of the nodes whose keys `attackers` has.
     pub(crate) fn new(attackers: PbftAttackers) -> Coalition {
         Coalition::of(Faulty::Pbft(Box::new(attackers)))
     }
-    /// These nodes play these attacks together, whichever Byzantine protocol a group runs.
+    /// A coalition of these nodes that runs these attacks, whichever Byzantine protocol a group uses.
     pub fn playing(
         config: &Resolved,
         sizes: &Sizes,
@@ -194,7 +198,7 @@ impl Coalition {
             Some(Plan { cluster: config.cluster.id, keys, seed, attacks: attacks.to_vec(), is_calm: false });
         coalition
     }
-    /// Ends the attacks that give correct nodes work without end.
+    /// Ends the attacks that give correct nodes endless work.
     pub fn calm(&self) {
         let mut mind = self.mind();
         mind.plan.iter_mut().for_each(|plan| plan.is_calm = true);
@@ -202,14 +206,14 @@ impl Coalition {
     }
     fn of(first: Faulty) -> Coalition {
         let groups = [(GROUP_ONE, Some(first))].into_iter().collect();
-        Coalition(Arc::new(Mutex::new(Mind { groups, plan: None, delegated: Vec::new() })))
+        Coalition(Arc::new(Mutex::new(CoalitionState { groups, plan: None, delegated: Vec::new() })))
     }
-    fn mind(&self) -> MutexGuard<'_, Mind> {
+    fn mind(&self) -> MutexGuard<'_, CoalitionState> {
         lock(&self.0)
     }
 }
 
-impl Mind {
+impl CoalitionState {
     fn faulty(&mut self, group: GroupId) -> Option<&mut Faulty> {
         self.groups.get_mut(&group)?.as_mut()
     }
@@ -226,7 +230,8 @@ impl Mind {
             self.groups.insert(id, plan.against(group));
         }
     }
-    /// A peer has said something to `me`. What that one's replica hears of it.
+    /// Shows the attackers a peer's message to `me`, and decides whether and when the replica of `me`
+    /// receives it.
     fn hears(
         &mut self,
         now: Instant,
@@ -242,7 +247,8 @@ impl Mind {
         }
         fate
     }
-    /// A correct node says something. If it is to one of the liars, that one will hear it.
+    /// Shows the attackers a correct node's message. One that goes to a Byzantine node is skipped, because
+    /// they see it when it arrives.
     fn overhears(&mut self, now: Instant, from: NodeId, Outgoing { to, message, group }: &Outgoing) {
         if let Some(attackers) = self
             .faulty(*group)
@@ -254,8 +260,9 @@ impl Mind {
     }
 }
 
-/// Lets a process say when this node lies: from each SIGUSR1 on it plays the next attack, from SIGUSR2 on none. The number is 0 while it
-/// is honest, else the place of the attack, counted from 1.
+/// Lets signals control the attacks: each SIGUSR1 starts the next attack, and SIGUSR2 stops attacking. The
+/// returned counter is 0 while the node is correct. Otherwise it is the position of the attack, counted from
+/// 1.
 pub fn watch(plan: &AttackPlan) -> std::io::Result<SharedCounter> {
     let (turn, last) = (SharedCounter::default(), plan.attacks.len() as u64);
     let mut begun = u64::from(!plan.waits);
@@ -273,46 +280,46 @@ pub fn watch(plan: &AttackPlan) -> std::io::Result<SharedCounter> {
     Ok(turn)
 }
 
-/// Most messages of peers in a turn.
+/// The maximum number of peer messages in one turn.
 const TURN_INPUTS_MAX: usize = 256;
-/// Most words that are held back; what comes beyond that is said at once.
+/// The maximum number of delayed messages. Further outgoing ones are sent at once.
 const HELD_MAX: usize = 1 << 14;
 
-/// A ring to the peers, and what wants to put something into it.
+/// An intercepted ring to the peers: `said` has the sender's messages, and `outgoing` is the real ring.
 struct Way {
     said: Consumer<Outgoing>,
     outgoing: Producer<Outgoing>,
 }
 
 impl Way {
-    /// Takes a ring's end from who has it, and leaves it the end of another.
+    /// Takes over the producer `outgoing`, and replaces it with the producer of a new ring.
     fn tap(outgoing: &mut Producer<Outgoing>) -> Way {
         let (ours, said) = ring(outgoing.capacity());
         Way { said, outgoing: std::mem::replace(outgoing, ours) }
     }
-    /// What is to be said next, if there is room for it: the store keeps what has none.
+    /// The next message to send, if there is space for it. Otherwise the store keeps it.
     fn next(&mut self) -> Option<Outgoing> {
         if self.outgoing.space() == 0 { None } else { self.said.pop() }
     }
     fn send(&mut self, outgoing: Outgoing) {
-        // Delivery is weak by contract, a liar's too.
+        // Delivery is best effort by contract, also for a Byzantine node.
         let _ = self.outgoing.push(outgoing);
     }
 }
 
-/// What stands between a node's replica and store, and the rings that connect them with its peers.
+/// Sits between a node's replica and store, and the rings that connect them with its peers.
 pub struct Interceptor {
     coalitions: Vec<Coalition>,
-    /// Which of them it is in; see [`watch`].
+    /// Selects the active coalition; see [`watch`].
     turn: SharedCounter,
     me: NodeId,
     opened: Consumer<Opened>,
     inbound: Producer<Opened>,
-    /// What the replica hears later, in order of its time.
+    /// The delayed incoming messages, in order of their time.
     late: VecDeque<(Instant, Opened)>,
-    /// The replica's, and the store's, which tells what it replied.
+    /// The rings of the replica, and of the store, which reports its replies to peers.
     ways: [Way; 2],
-    /// Said later, and which way, in order of their time.
+    /// The delayed outgoing messages with their index in `ways`, in order of their time.
     held: VecDeque<(Instant, usize, Outgoing)>,
     sends: Vec<Outbound>,
     faulty_actions: u64,
@@ -320,7 +327,8 @@ pub struct Interceptor {
 }
 
 impl Interceptor {
-    /// Takes the replica's and the store's ends of these rings, and leaves them the ends of its own.
+    /// Takes over the replica's and the store's ends of these rings, and replaces them with ends of the
+    /// interceptor's rings.
     pub fn between(
         me: NodeId,
         coalitions: Vec<Coalition>,
@@ -357,7 +365,7 @@ impl Interceptor {
         let turn = self.turn.get() as usize;
         turn.checked_sub(1).and_then(|place| self.coalitions.get(place))
     }
-    /// With whom it lies in this group now, if it does.
+    /// The coalition with which this node is attacking this group, if any.
     fn coalition(&self, group: GroupId) -> Option<Coalition> {
         let is_attacking = |coalition: &&Coalition| {
             let mut mind = coalition.mind();
@@ -367,7 +375,7 @@ impl Interceptor {
         self.attackers().filter(is_attacking).cloned()
     }
 
-    /// What peers said goes to the replica, if it is to hear of it.
+    /// Passes the peers' messages to the replica, unless an attack drops or delays them.
     fn listen(&mut self, now: Instant) -> usize {
         let mut count = 0;
         while count < TURN_INPUTS_MAX && self.inbound.space() != 0 {
@@ -384,24 +392,24 @@ impl Interceptor {
             self.faulty_actions += u64::from(fate != MessageFate::Pass);
             match fate {
                 MessageFate::Pass => assert!(self.inbound.push(opened).is_ok(), "there is room"),
-                // One attack holds everything back for as long: they are in order.
+                // An attack delays all messages equally, so they stay in order.
                 MessageFate::Hold(after) if self.late.len() < HELD_MAX => {
                     self.late.push_back((now.after(after), opened));
                 }
                 MessageFate::Hold(_) | MessageFate::Lose => (),
             }
-            self.blurt(now, group);
+            self.send_unprompted(now, group);
         }
         count
     }
 
-    /// What replica and store want to say is said otherwise.
+    /// Sends the messages of the replica and the store, as altered by the attacks.
     fn speak(&mut self, now: Instant) -> usize {
         let mut count = 0;
         for way in 0..self.ways.len() {
             while let Some(outgoing) = self.ways[way].next() {
                 count += 1;
-                self.twist(now, way, outgoing);
+                self.alter_and_send(now, way, outgoing);
             }
         }
         while self.held.front().is_some_and(|(at, ..)| *at <= now) {
@@ -412,7 +420,7 @@ impl Interceptor {
         count
     }
 
-    fn twist(&mut self, now: Instant, way: usize, outgoing: Outgoing) {
+    fn alter_and_send(&mut self, now: Instant, way: usize, outgoing: Outgoing) {
         let group = outgoing.group;
         let Some(coalition) = self.coalition(group) else {
             if let Some(attackers) = self.attackers() {
@@ -427,11 +435,12 @@ impl Interceptor {
         self.faulty_actions += u64::from(sends != [wanted]);
         sends.drain(..).for_each(|send| self.say(now, (way, group), send));
         self.sends = sends;
-        self.blurt(now, group);
+        self.send_unprompted(now, group);
     }
 
-    /// What the attacks say of their own accord, and what others have thought of for this node.
-    fn blurt(&mut self, now: Instant, group: GroupId) {
+    /// Sends the messages that the attacks make up unprompted, and those that other members have prepared for
+    /// this node.
+    fn send_unprompted(&mut self, now: Instant, group: GroupId) {
         let mut sends = std::mem::take(&mut self.sends);
         if let Some(coalition) = self.coalition(group) {
             let mut mind = coalition.mind();
@@ -456,7 +465,7 @@ impl Interceptor {
         Outbound { from, to, message, after }: Outbound,
     ) {
         if from != self.me {
-            // Links are authentic: nobody speaks as another.
+            // Links are authenticated, so no node can send as another.
             if let Some(coalition) = self.coalition(group) {
                 let delegated = &mut coalition.mind().delegated;
                 if delegated.len() < HELD_MAX {
@@ -478,13 +487,13 @@ impl Interceptor {
     }
 }
 
-/// A replica, and what stands between it and its peers.
+/// A replica with its interceptor.
 struct ByzantineAgent<R> {
     replica: R,
     interceptor: Interceptor,
 }
 
-/// The replica, behind the mouth if there is one.
+/// Wraps the replica in the interceptor, if there is one.
 pub fn behind<R: NodeAgent + 'static>(interceptor: Option<Interceptor>, replica: R) -> Box<dyn NodeAgent> {
     match interceptor {
         None => Box::new(replica),
@@ -584,7 +593,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_silent_says_nothing_and_hears_all() {
+    fn a_silent_node_sends_nothing_and_receives_everything() {
         let mut rig = rig(&[Attack::Silent]);
         rig.open.push(Opened::assumed(NodeId(1), GROUP_ONE, prepare())).expect("room");
         let wanted = Outgoing { to: NodeId(1), group: GROUP_ONE, message: prepare() };
@@ -593,7 +602,7 @@ mod tests {
         assert_eq!(rig.interceptor.speak(Instant::ZERO), 1);
         assert_eq!(rig.to_replica.pop().map(|opened| opened.from), Some(NodeId(1)));
         assert_eq!((rig.seal.pop(), rig.interceptor.faulty_actions), (None, 1));
-        // An honest turn: it goes as it is.
+        // While no attack is active, the message passes unchanged.
         rig.turn.set(0);
         rig.from_replica
             .push(Outgoing { to: NodeId(1), group: GROUP_ONE, message: prepare() })
@@ -603,22 +612,22 @@ mod tests {
     }
 
     #[test]
-    fn what_one_liar_hears_another_speaks_of() {
+    fn a_message_to_one_byzantine_node_makes_another_send() {
         let other = NodeId(3);
         let speaks = |seed| {
             let coalition = coalition(&[ME, other], 7, seed, &[Attack::TwoFaced]);
             let (mut hears, mut speaks) = (rig_in(ME, coalition.clone()), rig_in(other, coalition));
             hears.open.push(Opened::assumed(NodeId(1), GROUP_ONE, prepare())).expect("room");
             hears.interceptor.listen(Instant::ZERO);
-            speaks.interceptor.blurt(Instant::ZERO, GROUP_ONE);
+            speaks.interceptor.send_unprompted(Instant::ZERO, GROUP_ONE);
             speaks.seal.pop().is_some()
         };
-        // Some dice have it that they say nothing of their own accord.
+        // With some seeds the attackers send nothing unprompted.
         assert!((1..20).any(speaks));
     }
 
     #[test]
-    fn what_a_correct_node_says_to_another_it_says_as_it_is_and_a_liar_speaks_of() {
+    fn a_message_between_correct_nodes_is_unchanged_and_attackers_react_to_it() {
         let speaks = |seed| {
             let coalition = coalition(&[ME], 4, seed, &[Attack::TwoFaced]);
             let (mut correct, mut attacker) = (rig_in(NodeId(1), coalition.clone()), rig_in(ME, coalition));
@@ -629,14 +638,14 @@ mod tests {
                 (correct.seal.pop(), correct.seal.pop(), correct.interceptor.faulty_actions),
                 (Some(said), None, 0)
             );
-            attacker.interceptor.blurt(Instant::ZERO, GROUP_ONE);
+            attacker.interceptor.send_unprompted(Instant::ZERO, GROUP_ONE);
             attacker.seal.pop().is_some()
         };
         assert!((1..20).any(speaks));
     }
 
     #[test]
-    fn what_the_store_replied_is_told_otherwise_to_a_native_client() {
+    fn a_native_client_gets_an_altered_reply() {
         let mut rig = rig(&[Attack::FalseReplies]);
         let body = Body::new(b"$5\r\nvalue\r\n".to_vec().into());
         let (digest, leader) = (body.digest(), NodeId(1));
@@ -662,7 +671,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_unfair_hears_one_late_and_all_others_at_once() {
+    fn an_unfair_node_delays_the_messages_of_only_one_sender() {
         let mut rig = rig(&[Attack::Unfair]);
         for node in [3, 1, 3].map(NodeId) {
             let origin = Origin { node, lane: 0, boot: 1 };
@@ -678,7 +687,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_slow_says_it_when_its_time_has_come() {
+    fn a_slow_node_sends_its_messages_after_their_delay() {
         let mut rig = rig(&[Attack::Slow]);
         for message in [pre_prepare(), prepare()] {
             let wanted = Outgoing { to: NodeId(1), group: GROUP_ONE, message };

@@ -1,4 +1,4 @@
-//! What the paths of the service plane share.
+//! [`Context`]: the state that the routes of the admin endpoint share.
 
 use super::probe::{Answer, Ask, Probe};
 use super::status::Status;
@@ -14,30 +14,31 @@ use quorate_runtime::meter::{Metered, MetricsBoard};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What the routes need. One a node.
+/// The state that the routes need. A node has one.
 pub struct Context {
-    /// What the node says of itself.
+    /// The node's status.
     pub status: Arc<Status>,
     /// The metrics that the cores publish.
     pub board: Arc<MetricsBoard>,
-    /// The way to the data plane.
+    /// Sends requests to the data plane.
     pub probe: Arc<dyn Probe>,
-    /// Who is in the group.
+    /// The current membership.
     pub membership: SharedMembership,
     /// Makes this node's next keys.
     pub keys: Arc<dyn KeyMaker>,
-    /// What a request that changes something must show; without one, none may.
+    /// The token that a modifying request must present. Without one, all such requests are refused.
     pub token: Option<Token>,
-    /// Commits that the store may lag behind and still be called ready.
+    /// How many commits the store may lag behind while the node still counts as ready.
     pub applied_lag_max: u64,
     /// How long the data plane may take for an answer.
     pub probe_wait: Duration,
-    /// What the service plane itself counts.
+    /// The metrics of the admin endpoint itself.
     pub own: Vec<Arc<dyn Metered + Send + Sync>>,
 }
 
 impl Context {
-    /// Sends at most 16 KiB to the admin threads of other members, which find them in their `detect::Mail`. The message may be lost.
+    /// Sends at most 16 KiB to the admin threads of other members, which find the message in their
+    /// `detect::Mail`. It may be lost.
     pub fn send_to_peers(&self, to: NodeSet, topic: Topic, payload: &[u8]) {
         self.probe.question(0, Question::Send { to, body: topic.wrap(payload) });
     }

@@ -1,4 +1,4 @@
-//! Why a node does not start, or fails.
+//! The errors that keep a node from starting, or make it fail.
 
 use quorate_consensus::RecoveryError;
 use quorate_core::base::{GroupId, NodeId, Slot};
@@ -10,13 +10,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// What helps when a thread cannot be started.
+/// The remedy when a thread cannot be started.
 pub const MORE_PROCESSES: &str = "raise the limit of processes (ulimit -u)";
 
-/// Why a node did not start, or ended otherwise than in order.
+/// Why a node did not start, or did not shut down cleanly.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// The machine refused something.
+    /// The operating system refused an operation.
     #[error("{what}: {error}; {cure}")]
     Machine {
         /// The operation that failed.
@@ -29,7 +29,7 @@ pub enum RunError {
     /// The io_uring driver could not be created.
     #[error(transparent)]
     Driver(#[from] DriverError),
-    /// This is not the data of this node.
+    /// The data directory does not belong to this node.
     #[error(transparent)]
     Superblock(#[from] SuperblockError),
     /// The log cannot be read back.
@@ -38,7 +38,7 @@ pub enum RunError {
     /// Log and snapshot do not fit together.
     #[error(transparent)]
     Hole(#[from] RecoveryError),
-    /// A record is whole, and says nothing that this version knows.
+    /// A record is intact, but this version cannot decode it.
     #[error(
         "cannot read the log record at index {slot}: {why}; start the release that wrote it, or replace this node"
     )]
@@ -66,7 +66,7 @@ pub enum RunError {
         /// The cause.
         error: Box<RunError>,
     },
-    /// A snapshot is not what was written, and what the log still has does not reach below it.
+    /// A snapshot is damaged, and the log no longer has the entries before it.
     #[error("the snapshot {} is damaged: {why}. The log was compacted up to this snapshot, so the node has no other copy of its data. {REPLACE}", path.display())]
     Snapshot {
         /// The path of the snapshot.
@@ -74,7 +74,7 @@ pub enum RunError {
         /// What is wrong with it, and where.
         why: String,
     },
-    /// A node that came later does not know to which group it has come.
+    /// A node that joined later cannot use its epoch certificate, so it does not know its group.
     #[error("node {node} is not an initial member, and its epoch certificate {} (node.charter_file) cannot be used: {why}; `quorate ctl members add` writes that file when it adds the node", path.display())]
     Charter {
         /// The node's id.
@@ -94,7 +94,7 @@ pub enum RunError {
         /// The epoch in which the node learned of it.
         epoch: u64,
     },
-    /// Snapshots, or proof that replicas lie, cannot be got at.
+    /// Snapshots, or evidence of Byzantine faults, cannot be accessed.
     #[error("{}: {error}; check that the node's user can read and write it, and that the disk works", path.display())]
     Unreadable {
         /// The file or directory.
@@ -107,7 +107,7 @@ pub enum RunError {
     RolledBack {
         /// The file that records it.
         path: PathBuf,
-        /// The evidence and the cure.
+        /// The evidence and the remedy.
         why: String,
     },
     /// The admin endpoint could not start.
@@ -119,7 +119,8 @@ pub enum RunError {
 }
 
 impl RunError {
-    /// Whether a listen address could not be resolved or is on no interface. That can pass by itself, so a restart makes sense.
+    /// Whether a listen address could not be resolved or is on no interface. That can be temporary, so a
+    /// restart makes sense.
     pub fn is_temporary(&self) -> bool {
         match self {
             RunError::Machine { error, .. }
@@ -137,10 +138,10 @@ pub fn machine(what: impl Into<String>, cure: &'static str) -> impl FnOnce(std::
     move |error| RunError::Machine { what, error, cure }
 }
 
-/// Why a core ended otherwise than by `stop`.
+/// Why a core thread ended without `stop`.
 #[derive(Debug, thiserror::Error)]
 pub enum CoreError {
-    /// An agent could not begin.
+    /// An agent could not start.
     #[error("{agent}: {error}")]
     Start {
         /// The agent's name.
@@ -148,7 +149,7 @@ pub enum CoreError {
         /// The underlying I/O error.
         error: io::Error,
     },
-    /// An agent cannot go on: half a node must not live on.
+    /// An agent has failed. The whole node stops, because it must not run with a part missing.
     #[error("{agent}: {why}")]
     Failed {
         /// The agent's name.
@@ -161,7 +162,7 @@ pub enum CoreError {
 /// Why the admin endpoint cannot start.
 #[derive(thiserror::Error, Debug)]
 pub enum ServiceError {
-    /// Another process has the address, or the machine does not.
+    /// Another process uses the address, or this machine does not have it.
     #[error("cannot listen on the admin address {address}: {error}; change admin.listen")]
     Bind {
         /// The address that could not be bound.
@@ -169,7 +170,7 @@ pub enum ServiceError {
         /// The underlying I/O error.
         error: io::Error,
     },
-    /// Too little memory may be locked.
+    /// The memlock limit is too low.
     #[error(
         "the admin endpoint needs a memlock limit of {needed} bytes, but it is {limit}; raise it: `ulimit -l {}`, \
          LimitMEMLOCK= in the systemd unit, or --ulimit memlock= of the container", needed.div_ceil(1024)
@@ -180,7 +181,7 @@ pub enum ServiceError {
         /// The amount of lockable memory required, in bytes.
         needed: u64,
     },
-    /// What may be locked is used up.
+    /// The memlock limit is used up.
     #[error(
         "the admin endpoint cannot lock memory: this user's processes have used up the memlock limit of {limit} bytes; \
          raise the limit (`ulimit -l`, LimitMEMLOCK=) or run fewer nodes as one user"
@@ -189,7 +190,7 @@ pub enum ServiceError {
         /// The memlock limit, in bytes.
         limit: u64,
     },
-    /// io_uring is not to be had.
+    /// io_uring is not available.
     #[error(transparent)]
     Uring(#[from] DriverError),
     /// Startup failed for another reason.

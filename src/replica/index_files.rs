@@ -19,7 +19,7 @@ fn is_saved(path: &Path) -> bool {
     path.extension().is_some_and(|it| it == "index")
 }
 
-/// Whether it has the name of a saved index, or of one that is being written.
+/// Whether the path names a saved index, or one that is being written.
 pub(crate) fn is_own(path: &Path) -> bool {
     group_of(path).is_some() && (is_saved(path) || path.extension().is_some_and(|it| it == "tmp"))
 }
@@ -60,7 +60,7 @@ impl IndexFiles {
         saved.filter_map(|path| Some((group_of(&path)?, path))).collect()
     }
 
-    /// Returns the group's indexes, or for each file that cannot be used, why.
+    /// Returns the group's indexes, with an error message for each file that cannot be used.
     pub fn load(&self, group: GroupId) -> Vec<Result<SavedIndex, String>> {
         let read = |path: PathBuf| {
             let read = File::open(&path).and_then(|mut file| {

@@ -7,34 +7,34 @@ use quorate_core::base::{GroupId, NodeId, NodeSet};
 use quorate_core::wire::Batch;
 use quorate_front::shared::caller::Caller;
 
-/// A question, or a request, to the data plane.
+/// A request to the data plane.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Ask {
-    /// Does a linearizable read that starts now come to an answer?
+    /// Check that a linearizable read that starts now completes.
     LinearizableRead,
-    /// Hand leadership over, to `to` or to whoever is furthest.
+    /// Transfer leadership to `to`, or to the most up-to-date member.
     TransferLeader {
         /// The preferred successor, if any.
         to: Option<NodeId>,
     },
-    /// Have an operator's amendment ordered.
+    /// Order an operator's signed reconfiguration through consensus.
     ReconfigureSigned {
         /// The signed batch that carries the reconfiguration request.
         batch: Batch,
     },
     /// Vote for a higher feature level without waiting for some members.
     Excuse {
-        /// The members, which are down.
+        /// The members to skip, which are down.
         nodes: NodeSet,
     },
 }
 
-/// What came of it: a sentence for the operator either way.
+/// The outcome of a request. In both cases it is a sentence for the operator.
 pub type Answer = Result<String, String>;
 
 /// Sends requests to the data plane without blocking. The caller times out if no answer comes.
 pub trait Probe: Send + Sync {
-    /// Hands the question over. Dropping `answer` says that the data plane could not take it.
+    /// Submits the request. Dropping `answer` means that the data plane could not accept it.
     fn ask(&self, ask: Ask, answer: Give<Answer>);
     /// Like `Ask::TransferLeader`, in any group.
     fn transfer_in(&self, _group: GroupId, _to: Option<NodeId>, _answer: Give<Answer>) {}

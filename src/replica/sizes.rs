@@ -1,5 +1,5 @@
-//! Sizes that no operator chooses: what stands between agents, and the largest things that pass. The simulator makes them small, so
-//! that every full ring and every full segment is met often.
+//! Sizes that are not configurable: the capacities of rings between agents, and the size limits of what
+//! passes through them. The simulator makes them small, so that rings and segments are often full.
 
 use quorate_consensus::pbft;
 use quorate_consensus::registry::Settings;
@@ -10,21 +10,24 @@ use quorate_store as store;
 /// The capacities of the rings between agents, and the size limits of what passes through them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Sizes {
-    /// Values that fit between two agents: several bursts, so that a full ring means that the other side is behind.
+    /// The capacity of a ring between two agents. It holds several turns' output, so a full ring means that
+    /// the consumer is behind.
     pub ring_values: usize,
-    /// Errands that wait for disk.
+    /// The maximum number of requests that wait for the disk.
     pub disk_requests_max: usize,
-    /// Values of rings of rare values.
+    /// The capacity of rings that are rarely used.
     pub few: usize,
-    /// Largest body of a log record, so of a batch of commands.
+    /// The maximum size of a log record's body, and so of a batch of commands.
     pub body_max: usize,
-    /// Up to how many bytes of records share a write of the log.
+    /// The maximum bytes of records that share one write of the log.
     pub log_batch_bytes: usize,
     /// The store's table has two to the power of this many buckets. Equal on all nodes of a cluster.
     pub bucket_bits: u32,
-    /// Largest new-view of a PBFT group, which is a record of the log too. Equal on all nodes of a cluster.
+    /// The maximum size of a PBFT new-view message, which is also a log record. Equal on all nodes of a
+    /// cluster.
     pub new_view_bytes_max: usize,
-    /// Of a PBFT group, where they are not those of `pbft::Options::default`. Equal on all nodes of a cluster.
+    /// The sizes of a PBFT group, if they differ from `pbft::Options::default`. Equal on all nodes of a
+    /// cluster.
     pub pbft: Option<pbft::Sizes>,
 }
 

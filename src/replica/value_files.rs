@@ -4,8 +4,9 @@
 //! N.values   value...
 //! N.index    (group u32 · digest 28 · length u32 · offset u32 · checksum 8)...
 //! ```
-//! A row is written once its value is durable, and checkpoints name only values whose rows are. So a start reads just the index files, and
-//! skips any row that fails its checksum. That covers the segment's number too.
+//! A row of the index is written once its value is durable, and checkpoints refer only to values whose rows
+//! are durable. So startup reads just the index files, and skips any row that fails its checksum. The
+//! checksum covers the segment's number too.
 
 use quorate_core::base::{Arrange, GroupId, SortedMap, SortedSet};
 use quorate_runtime::config::Resolved;
@@ -25,7 +26,7 @@ const SEGMENT_BYTES: u64 = 16 << 20;
 const BLOCK_BYTES: u64 = 4096;
 /// An offline tool keeps at most this many bytes of a group's long values in memory.
 const OFFLINE_CACHE_BYTES: u64 = 64 << 20;
-/// The status with which commands end that a file or the disk has failed.
+/// The exit status of a command that fails because of a file or the disk.
 const EXIT_IO: i32 = 6;
 
 /// A shard's values, and their directory.
@@ -70,7 +71,8 @@ impl Files for Folder {
             let rows = Vec::from_iter(batches.iter().map(|batch| encode_rows(batch))).concat();
             index.write_all_at(&rows, u64::from(batches[0].first_row) * STORED_ROW_BYTES as u64)?;
             index.sync_all()?;
-            // The cache has what is worth keeping, and cold reads bypass the kernel's.
+            // Release the page cache: the value cache holds what is worth keeping, and cold reads bypass the
+            // page cache.
             file.descriptor().into_iter().for_each(quorate_runtime::io::page_cache::release);
             values.written(batches.len());
         }
@@ -97,12 +99,12 @@ impl Files for Folder {
     }
 }
 
-/// Why a node stops whose running command needs a value.
+/// The message with which a node stops when a running command needs an unreadable value.
 fn unreadable(why: &str) -> String {
     format!("{why}. Cure: check the disk; then restart the node, or replace it if the value stays unreadable")
 }
 
-/// The checksums of a segment's stored rows, whatever they state.
+/// Computes the checksums of a segment's stored rows, ignoring the checksums that they contain.
 fn checksums(segment: u32, rows: &[[u8; STORED_ROW_BYTES]]) -> impl Iterator<Item = [u8; 8]> {
     let covered = move |row: &[u8; STORED_ROW_BYTES]| {
         let mut bytes = [0; 4 + CHECKED_BYTES];
@@ -174,7 +176,7 @@ impl ValueFiles {
         ValueFiles { values, folder }
     }
 
-    /// For a state that an offline tool builds. Its segments are numbered above `last`.
+    /// Creates the values for a state that an offline tool builds. Its segments are numbered above `last`.
     pub fn offline(directory: &Path, last: u32, cache_bytes: u64) -> Arc<Values> {
         let ValueFiles { values, .. } =
             ValueFiles::new(directory, cache_bytes.min(OFFLINE_CACHE_BYTES), SEGMENT_BYTES);
@@ -193,7 +195,8 @@ impl ValueFiles {
         Ok(files)
     }
 
-    /// Makes durable what a killed process has written last, because new checkpoints may name it.
+    /// Syncs the index files, which a killed process may have left unsynced, because new checkpoints may
+    /// refer to their rows.
     pub fn settle(&self) -> io::Result<()> {
         let paths = unless_missing(fs::list(&self.folder.0))?;
         let mut indexes = paths.iter().filter(|path| path.extension().is_some_and(|it| it == "index"));
@@ -213,13 +216,13 @@ impl ValueFiles {
         Ok(rows.filter(|(at, _)| u64::from(at.offset) + u64::from(at.len) <= size).collect())
     }
 
-    /// Like `rows`, with those that a file lacks which was cut off or removed.
+    /// Like `rows`, but includes the values that a truncated or deleted file lacks.
     pub(crate) fn listed_rows(&self, segment: u32) -> Vec<(Location, Row)> {
         let index = fs::read(&self.folder.path(segment, "index")).unwrap_or_default();
         decode_rows(segment, &index).flatten().collect()
     }
 
-    /// Verifies these consecutive values, and returns their bytes.
+    /// Verifies these consecutive values, and returns their total size.
     pub(crate) fn scrub(&self, rows: &[(Location, Row)]) -> usize {
         let Some(((first, _), (last, _))) = rows.first().zip(rows.last()) else { return 0 };
         let all = Location { len: last.offset + last.len - first.offset, ..*first };
@@ -233,7 +236,7 @@ impl ValueFiles {
         };
         for ((at, row), digest) in rows.iter().zip(ValueDigest::of_all(rows.iter().map(value))) {
             if digest != row.digest && self.values.is_live_at(*at, row) {
-                // It is read again by itself, and noted if that fails too.
+                // Read the value again by itself, which records it as damaged if that fails too.
                 let _ = self.values.get(row.group, &row.digest);
             }
         }
@@ -252,7 +255,8 @@ impl ValueFiles {
         Ok(())
     }
 
-    /// Of the values that a cut or deleted file lacks, forgets the dead ones and has the live ones repaired.
+    /// Handles the values that a truncated or deleted file lacks: forgets the dead ones, and reports the live
+    /// ones for repair.
     pub(crate) fn give_up_missing(&self, segment: u32) -> io::Result<()> {
         let (size, mut rows) = (unless_missing(fs::size(&self.path(segment)))?, self.listed_rows(segment));
         rows.retain(|(at, _)| size < u64::from(at.offset) + u64::from(at.len));
@@ -270,7 +274,8 @@ impl ValueFiles {
         unlisted
     }
 
-    /// Appends such values to the newest segment, and returns how many. The others are damaged or missing too.
+    /// Appends such values to the newest segment, and returns how many it could. The others are damaged or
+    /// missing too.
     pub(crate) fn relist(&self, unlisted: &[Location], groups: &[GroupId]) -> io::Result<usize> {
         let mut moved = 0;
         for at in unlisted {
@@ -301,7 +306,8 @@ impl ValueFiles {
         Ok(bytes)
     }
 
-    /// Frees the blocks of a segment's dead and moved values, which takes no space. Their rows go first, or a start would find them.
+    /// Frees the blocks of a segment's dead and moved values, without needing free space. Their rows are
+    /// erased first, or startup would find them.
     pub(crate) fn punch(&self, segment: u32) -> io::Result<()> {
         let path = self.folder.path(segment, "index");
         let index = unless_missing(fs::read(&path))?;
@@ -327,7 +333,7 @@ impl ValueFiles {
         index.sync_all()?;
         holes.retain(|(hole, _)| !hole.is_empty());
         let mut has_holes = false;
-        // The first is punched in any case, which shows whether the file system has made the old ones.
+        // The first hole is always punched, which shows whether the file system has made the old ones.
         for (hole, _) in holes.iter().take(1).chain(holes.iter().skip(1).filter(|(_, is_new)| *is_new)) {
             has_holes = quorate_runtime::io::host::punch_hole(&file, hole.start, hole.end - hole.start)?;
         }

@@ -8,18 +8,19 @@
 use super::Op;
 use quorate_core::base::level;
 
-/// The client speaks RESP3: the reply is to be written so.
+/// The client speaks RESP3, so the reply must use it.
 pub const FLAG_RESP3: u8 = 1;
 
-/// The command has more arguments than its count can say. It is ignored below feature level 3.
+/// The command has more arguments than its `u16` count can hold. The flag is ignored below feature level 3.
 pub(crate) const FLAG_WIDE: u8 = 2;
 
-/// The connection of this read has no unanswered read in an earlier batch, so it may overtake those.
+/// Set on a read whose connection has no unanswered read in an earlier batch, so that it may overtake the
+/// earlier batches.
 pub const FLAG_OVERTAKES: u8 = 8;
 
 /// These bits hold the selected database, from feature level 4 on.
 pub const FLAGS_DATABASE: u8 = 0xf0;
-/// The flags that describe the client's connection, which the parts of a command keep.
+/// The flags that describe the client's connection. When a command is split, its parts keep them.
 pub const FLAGS_CONNECTION: u8 = FLAG_RESP3 | FLAGS_DATABASE;
 
 const HEADER: usize = 8;
@@ -27,13 +28,14 @@ const HEADER: usize = 8;
 /// The text of a floating-point number is shorter than this, as in Redis. A few bytes of input (`1e4000`) can give a result near it.
 pub const FLOAT_BYTES_MAX: usize = 5 * 1024;
 
-/// Logical bytes that RENAME adds: only a longer name takes any.
+/// The bytes that RENAME adds to the store's accounted size: the amount by which the new name is longer.
 pub fn rename_growth<'a>(mut args: impl Iterator<Item = &'a [u8]>) -> u64 {
     let [from, to] = [args.next(), args.next()].map(|key| key.map_or(0, <[u8]>::len));
     to.saturating_sub(from) as u64
 }
 
-/// Whether a command that can grow is nevertheless submitted to a full store, from feature level 4 on. It checks the memory itself.
+/// Whether a command that can grow the store is submitted even when the store is full, from feature level 4
+/// on. Such a command checks the memory limit itself.
 #[inline]
 pub fn may_pass_limit<'a>(op: Op, args: impl Iterator<Item = &'a [u8]>) -> bool {
     const RENAME_GROWTH_MAX: u64 = 1024;
@@ -46,14 +48,16 @@ pub fn creates<'a>(mut args: impl Iterator<Item = &'a [u8]>) -> bool {
     args.next().and_then(|name| name.get(..6)).is_some_and(|start| start.eq_ignore_ascii_case(b"CREATE"))
 }
 
-/// Upper bound of the logical bytes by which a command of so many bytes and arguments, its name among them, can make a store grow: every
-/// argument may become a record or a field of its own. `offset` is SETRANGE's.
+/// An upper bound of the accounted bytes that a command can add to a store, assuming that every argument
+/// becomes a record or a field of its own. `bytes` and `count` are the command's size and number of
+/// arguments, including its name. `offset` is the offset argument of SETRANGE.
 #[inline(always)]
 pub fn growth_max(bytes: usize, count: usize, offset: Option<&[u8]>) -> u64 {
-    /// More than the store's own account of a record, a field, or a number in decimal.
+    /// More than the store accounts for the overhead of a record, a field, or a number in decimal.
     const EACH: u64 = 96;
-    // The string is filled with zeros up to the offset. A bad offset is an error later, and adds nothing; neither does one that no value
-    // can reach. It is cut here because a client chose it: the sums of many such must not overflow.
+    // The string is filled with zeros up to the offset. An invalid offset, or one beyond the size limit of a
+    // value, fails later and adds nothing. The offset is capped because a client chose it, and sums of many
+    // offsets must not overflow.
     #[inline(never)]
     fn padding(offset: &[u8]) -> u64 {
         let offset = std::str::from_utf8(offset).ok().and_then(|text| text.parse::<u64>().ok());
@@ -122,7 +126,6 @@ pub fn write_frame_part<'a>(
 /// A command, read in place from a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Command<'a> {
-    /// The command's opcode.
     pub op: Op,
     /// A combination of the `FLAG_*` bits.
     pub flags: u8,
@@ -145,7 +148,7 @@ impl<'a> Command<'a> {
     pub fn keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
         let mut args = self.args();
         if self.op == Op::Watch {
-            // The front end has put a ticket before the keys.
+            // The front end has put the watch's `Ticket` (connection and token) before the keys.
             args.next();
         }
         self.op.keys(args)
@@ -160,7 +163,8 @@ impl<'a> Command<'a> {
     pub fn as_op(&self, op: Op, flags: u8) -> Command<'a> {
         Command { op, flags: flags | self.flags & (FLAG_WIDE | FLAGS_DATABASE), ..*self }
     }
-    /// Upper bound of the logical bytes by which it can make a store grow, without the record that COPY copies and the steps of EXEC.
+    /// An upper bound of the accounted bytes that the command can add to a store. It excludes the record that
+    /// COPY copies, and the commands inside an EXEC.
     #[inline(always)]
     pub fn growth(&self) -> u64 {
         if !self.op.may_grow() {
@@ -179,7 +183,8 @@ impl<'a> Command<'a> {
             _ => growth,
         }
     }
-    /// A field's deadline stores its name twice more.
+    /// The total length of the arguments that are not values. `growth` counts it twice more, because a
+    /// field's expiry time stores the field's name twice more.
     #[inline(never)]
     fn bytes_beside_values(&self) -> u64 {
         let others = super::blob::mark_values(self.op, self.args()).filter(|(_, is_value)| !is_value);
@@ -203,7 +208,8 @@ impl<'a> Iterator for Args<'a> {
     }
 }
 
-/// Iterates over the commands of a batch. Stops at the first damage; `is_clean` tells whether there was any.
+/// Iterates over the commands of a batch. Stops at the first malformed or unknown command. `is_clean` then
+/// returns false.
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {
     rest: &'a [u8],
@@ -213,7 +219,7 @@ impl<'a> Reader<'a> {
     pub fn new(bytes: &'a [u8]) -> Reader<'a> {
         Reader { rest: bytes }
     }
-    /// Whether everything so far could be read.
+    /// Whether all bytes have been read.
     #[cfg(test)]
     pub(crate) fn is_clean(&self) -> bool {
         self.rest.is_empty()
@@ -249,7 +255,8 @@ impl<'a> Frame<'a> {
         let Frame { opcode, flags, count, args } = *self;
         Some(Command { op: Op::from_u8(opcode)?, flags, count, args })
     }
-    /// `None` also for an opcode above the feature level: an older replica of the same group may not know it.
+    /// Like `command`, but also `None` for an opcode above the feature level, because an older replica of the
+    /// same group may not know it.
     #[inline]
     pub fn command_at(&self, level: u64) -> Option<Command<'a>> {
         let flags = if level < level::GROUPS { self.flags & !FLAG_WIDE } else { self.flags };
@@ -271,7 +278,8 @@ impl<'a> Frames<'a> {
     pub fn rest(&self) -> &'a [u8] {
         self.rest
     }
-    /// For reading only the heads of a batch that has left the cache. Neighbouring commands mostly have the same length.
+    /// Iterates with prefetching, for reading only the command headers of a batch that is no longer in the
+    /// CPU cache. It assumes that neighbouring commands have the same length, as they mostly do.
     #[inline]
     pub fn prefetching(mut self) -> impl Iterator<Item = Frame<'a>> {
         const COMMANDS_AHEAD: usize = 12;

@@ -1,4 +1,5 @@
-//! How large values appear in records, batches and replies. Little endian, no padding.
+//! The encoding of large values in records, batches and replies. A large value is stored in chunks, and a
+//! *reference* lists them. A *window* is a byte range of such a value. Little endian, no padding.
 //!
 //! ```text
 //! reference   MAGIC · (chunk id u64 · length u32)...                  the value is the first `length` bytes of each chunk, in order
@@ -9,8 +10,9 @@
 //! window      skip u32 · length u32 · reference
 //! reply       !<length> CRLF · NOTICE · group u32 · window · CRLF     in place of a bulk string
 //! ```
-//! Within `STAGED` and the command that it encodes, a chunk id is an index into the upload. The reply is a RESP3 blob error, so a
-//! client that gets it without a front end in between sees an error. All of this needs feature level 3.
+//! Within `STAGED` and the command that it encodes, a chunk id is an index into the upload. The reply is a
+//! RESP3 blob error, so a client that gets it without a front end in between sees an error. All of this needs
+//! feature level 3.
 
 use super::Op;
 use bytes::{Buf, BufMut};
@@ -20,13 +22,13 @@ use std::ops::Range;
 
 /// The size of a full chunk.
 pub const CHUNK_BYTES: usize = 64 * KIB;
-/// Begins with a float32 NaN, so that no vector of a model begins like this.
+/// Marks a reference. It begins with a float32 NaN, so that no vector of a model begins like this.
 const MAGIC: &[u8; MAGIC_BYTES] = b"\xff\xff\xff\xffblob\x6d\x19\xb2\x84\x0e\xf3\x57\xa8";
 pub const MAGIC_BYTES: usize = 16;
 const PART_BYTES: usize = 12;
 const NOTICE: &[u8] = b"LARGE the value is stored in chunks; read it through a Redis port\0";
 
-/// How long the chunks of a replaced value stay for its readers, in log time.
+/// How long the chunks of a replaced value are kept for its readers, measured by the log's timestamps.
 pub const GRACE_MS: u64 = 5_000;
 /// How long a `HOLD` lasts.
 pub const HOLD_MS: u64 = 10_000;
@@ -57,7 +59,7 @@ pub fn is_value(op: Op, index: usize, previous: &[u8]) -> bool {
         Linsert => index == 3,
         ModelPush => index == 3,
         Publish | Spublish => index == 1,
-        // Options are short, so they need not be told from fields and values.
+        // Options are short, so they need not be distinguished from fields and values.
         Xadd => 2 <= index,
         ModelCreate => previous.eq_ignore_ascii_case(b"INIT"),
         _ => false,
@@ -135,7 +137,7 @@ impl<'a> Reference<'a> {
     pub fn is_empty(self) -> bool {
         self.len() == 0
     }
-    /// Both references without the parts that they begin and end with in common.
+    /// Returns both references without their common leading and trailing parts.
     pub fn difference(self, other: Reference<'a>) -> [Reference<'a>; 2] {
         let same = |(a, b): &(&[u8; PART_BYTES], &[u8; PART_BYTES])| a == b;
         let head = self.0.iter().zip(other.0).take_while(same).count();
@@ -153,7 +155,8 @@ fn decode_part(bytes: &[u8; PART_BYTES]) -> Part {
     Part { chunk: bytes.get_u64_le(), len: (bytes.get_u32_le() as usize).min(CHUNK_BYTES) }
 }
 
-/// `len` bytes of a large value, after its first `skip`. Invariant: the reference has that many.
+/// `len` bytes of a large value, after its first `skip` bytes. Invariant: the reference covers at least
+/// `skip + len` bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Window<'a> {
     pub skip: usize,

@@ -1,7 +1,9 @@
-//! Databases 0 to 15. They need feature level 4, except for database 0.
+//! Encodes Redis's numbered databases, 0 to 15, in keys and command flags. All but database 0 need feature
+//! level 4.
 //!
-//! A front end appends the database to each key of a command, and the store removes it from the keys in replies. As a suffix it leaves the
-//! class, the hash slot and the quota of a key as they are. Commands without keys, and scripts, read the database from their flags.
+//! A front end appends the database to each key of a command, and the store removes it from the keys in
+//! replies. Being a suffix, it does not change the class, the hash slot or the quota of a key. Commands
+//! without keys, and scripts, read the database from their flags.
 
 use crate::Op;
 use crate::batch::FLAGS_DATABASE;
@@ -30,7 +32,8 @@ pub fn of_number(number: i64) -> Option<u8> {
     u8::try_from(number).ok().filter(|number| usize::from(*number) < COUNT)
 }
 
-/// The positions among `args` of the keys that belong to a database. The name of an index does not.
+/// The positions among `args` of the keys that belong to a database. The name of a search index belongs to
+/// none.
 pub fn key_positions<'a>(
     op: Op,
     args: impl Iterator<Item = &'a [u8]> + Clone,

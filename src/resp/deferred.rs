@@ -1,7 +1,8 @@
-//! How a queued write appears in a batch, and how its result comes back.
+//! The encoding of a queued write in a batch, and of its result. A node that cannot reach a group's quorum
+//! can keep a client's write in a local queue, and submits it later as `DEFERRED`.
 //!
 //! ```text
-//! DEFERRED   [queue u64 · sequence u64 · floor u64 · quota u64 · version u64 · condition u8 · origin u32, if any] [the command · its user's SCOPE, if any]
+//! DEFERRED   [queue u64 · sequence u64 · min pending u64 · quota u64 · version u64 · condition u8 · origin u32, if any] [the command · its user's SCOPE, if any]
 //! reply      a bulk string: status u8 · length u32 · the command's reply in RESP2 · the same in RESP3
 //! ```
 
@@ -18,29 +19,32 @@ use quorate_core::base::GroupId;
 pub const BATCH_WRITES_MAX: usize = 64;
 /// The longest write that can be queued, in its batch encoding.
 pub const WRITE_BYTES_MAX: usize = 256 << 10;
-/// Set in `DeferredHeader::min_pending` when a member submits the write of a removed node. It counts from feature level 5 on.
+/// Set in `DeferredHeader::min_pending` when a member submits the write of a removed node. It has an effect
+/// from feature level 5 on.
 pub const HANDED_OVER: u64 = 1 << 63;
 const HEADER_BYTES: usize = 41;
 
 /// What decides whether a queued write runs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Condition {
-    /// It runs.
+    /// The write runs unconditionally.
     Always,
-    /// It runs if its first key has this version (`KEYVERSION`).
+    /// The write runs if its first key has this version (`KEYVERSION`).
     Version(u64),
-    /// Its user has lost the right to it. The group still repeats the result of an earlier attempt.
+    /// The write does not run, because its user has lost the permission. If an earlier attempt has a result,
+    /// the group still returns that.
     Denied,
-    /// A transaction is to run it. Unless the group has an earlier result, it records its time as the result. It needs an origin.
+    /// The write will be run by a transaction instead. Unless the group has an earlier result for it, the
+    /// group records its current time as the result. The header must have an `origin`.
     Claim,
 }
 
 /// The first argument of a `DEFERRED`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DeferredHeader {
-    /// Tells a node's queue from that of an earlier node at the same position.
+    /// Distinguishes a node's queue from that of an earlier node with the same position (node number).
     pub queue: u64,
-    /// Rises within the queue.
+    /// The write's number, which increases within the queue.
     pub sequence: u64,
     /// The node has stored the results of its writes to this group below this sequence.
     pub min_pending: u64,
@@ -48,12 +52,13 @@ pub struct DeferredHeader {
     pub quota: u64,
     /// Whether the write runs.
     pub condition: Condition,
-    /// The group for which it was queued, if a resize has replaced that. It needs feature level 6.
+    /// The group for which the write was queued, if a resize has replaced that group. It needs feature level
+    /// 6.
     pub origin: Option<GroupId>,
 }
 
 impl DeferredHeader {
-    /// Appends a `DEFERRED` with this head to `batch`.
+    /// Appends a `DEFERRED` with this header to `batch`.
     pub fn write(&self, batch: &mut Vec<u8>, command: &[u8]) {
         let (version, condition) = match self.condition {
             Condition::Always => (0, 0),
@@ -114,14 +119,14 @@ pub fn command_of(bytes: &[u8]) -> Option<Command<'_>> {
     Reader::new(bytes).next().filter(|command| is_queueable(command.op, command.args()))
 }
 
-/// What became of a queued write. The numbers are stored.
+/// The outcome of a queued write. The numbers are stored, so they must not change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Status {
-    /// It has run.
+    /// The write has run.
     Applied = 0,
-    /// Its key had another version, so it has not run.
+    /// The write has not run, because its key had another version.
     Conflict = 1,
-    /// It got an error, and changed nothing.
+    /// The write got an error, and changed nothing.
     Failed = 2,
 }
 
@@ -138,7 +143,6 @@ impl Status {
 /// The result of a queued write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Outcome {
-    /// Whether it has run.
     pub status: Status,
     /// Its reply in RESP2 and in RESP3.
     pub replies: [Vec<u8>; 2],

@@ -1,14 +1,14 @@
-//! [`Events`]: what applying an entry leaves for the front ends. These are published messages and changes of keys, and none of them is
-//! replicated state.
+//! [`Events`]: the published messages and key changes that applying a log entry produces for the front ends. None of them is replicated state.
 //!
-//! Two internal commands belong here. They need feature level 3. Little endian, no padding.
+//! This file also defines two internal commands, which need feature level 3. Little endian, no padding.
 //!
 //! ```text
 //! PEEK      [question] [subject] [key]...            a read for a blocked client
-//! RELAY     [head] [message...]                      repeats, in group 1, the messages of another group's entry
-//! head      group u32 · slot u64 · part u32 · stamp u64
+//! RELAY     [header] [message...]                    repeats, in group 1, the messages of another group's entry
+//! header    group u32 · slot u64 · part u32 · timestamp u64
 //! message   flags u8 (1: shard channel, 2: payload omitted) · length u32 · channel · length u32 · payload
 //! ```
+//! The `PEEK_*` constants are the questions that `PEEK` can ask.
 
 use bytes::{Buf, BufMut};
 use quorate_core::base::{GroupId, SharedCounter, Slot, Stamp};
@@ -18,27 +18,33 @@ use std::ops::Range;
 /// The longest message of `PUBLISH`.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
-/// The questions of `PEEK`. Whether any of the keys has the type that the subject names: 0 or 1.
+/// Asks whether any of the keys has the type that the subject names. The reply is 0 or 1.
 pub const PEEK_KEYS: &[u8] = b"keys";
-/// Whether any of the streams has entries or an error for the consumer group that it names: 0 or 1.
+/// Asks whether any of the streams has entries or an error for the consumer group that the subject names. The
+/// reply is 0 or 1.
 pub const PEEK_GROUP: &[u8] = b"group";
-/// The last id of each stream: a simple string, with spaces between the ids.
+/// Asks for the last id of each stream. The reply is a simple string, with spaces between the ids.
 pub const PEEK_IDS: &[u8] = b"ids";
-/// Like `PEEK_GROUP`, but 1 only for an error. Otherwise a simple string: `1` or `0` for whether there are entries, then the ids of
-/// `PEEK_IDS`. Below feature level 4, this question and the next two get 0.
+/// Like `PEEK_GROUP`, but the reply is 1 only for an error. Otherwise it is a simple string: `1` or `0` for
+/// whether there are entries, then the ids of `PEEK_IDS`. Below feature level 4, the reply to this question
+/// and the next two is 0.
 pub const PEEK_ENTRIES: &[u8] = b"entries";
-/// A bulk string: the subject, then the `u64` hash of each key that a blocked pop waits for.
+/// Asks which keys blocked pops wait for. The reply is a bulk string: the subject, then the `u64` hash of
+/// each such key.
 pub const PEEK_AWAITED: &[u8] = b"awaited";
-/// The `Contention` for some keys as a bulk string, or 0 if nobody waits. The `u64` kind of a queue precedes each key. The subject is two
-/// `u64` times: only those clients count that were renewed after the first, and blocked no later than the second.
+/// Asks about the clients that are blocked on some keys. The reply is a `Contention` as a bulk string, or 0
+/// if no client waits. Each key is preceded by the `u64` kind of its queue (see `waiting`). The subject is
+/// two `u64` times: a client counts only if its wait was renewed after the first, and began no later than the
+/// second.
 pub const PEEK_CONTENTION: &[u8] = b"contention";
-/// A bulk string: the newest `u64` time in the id of a client whose `ONCE` may have run in the group, or 0. Below feature level 6, this
-/// question and the next get the integer 0.
+/// Asks for the newest time in the id of a client whose `ONCE` may have run in the group. The reply is a bulk
+/// string with that `u64` time, or with 0. Below feature level 6, the reply to this question and the next is
+/// the integer 0.
 pub const PEEK_NEWEST_CLIENT: &[u8] = b"client";
-/// A bulk string: the `u64` time of the log.
+/// Asks for the log's current timestamp. The reply is a bulk string with the `u64` time.
 pub const PEEK_TIME: &[u8] = b"time";
 
-/// The events of one entry may take this many bytes. Further ones are lost.
+/// The size limit of the events of one entry. Further events are dropped.
 const BYTES_MAX: usize = 64 << 20;
 /// An empty buffer keeps at most this much memory.
 const KEPT_BYTES_MAX: usize = 64 << 10;
@@ -99,7 +105,6 @@ impl RelayHeader {
 /// One event, read in place.
 #[derive(Clone, Copy, Debug)]
 pub struct Event<'a> {
-    /// What kind of event it is.
     pub class: Class,
     /// The key or the channel.
     pub subject: &'a [u8],
@@ -147,7 +152,8 @@ impl Events {
     pub fn position(&self) -> usize {
         self.items.len()
     }
-    /// Takes back the events from `position` on. `had_lost` is what `has_lost` said there.
+    /// Discards the events from `position` on. `had_lost` is the value that `has_lost` returned at that
+    /// position.
     pub fn truncate(&mut self, position: usize, had_lost: bool) {
         if let Some((_, subject, _)) = self.items.get(position) {
             self.bytes.truncate(subject.start);
@@ -156,7 +162,8 @@ impl Events {
         self.undone.split_off(&position);
         self.has_lost = had_lost;
     }
-    /// The events from `start` on were those of one script or transaction.
+    /// Ends a script or transaction whose events began at `start`. Marks a change as undone if a later step
+    /// deleted its key.
     pub fn end_atomic(&mut self, start: usize) {
         let mut deleted = BTreeSet::new();
         for (position, (class, subject, body)) in self.items.iter().enumerate().skip(start).rev() {
@@ -168,17 +175,16 @@ impl Events {
             }
         }
     }
-    /// Whether no other client could have seen the change at this position.
+    /// Whether the change at this position was undone before any other client could see it.
     pub fn is_undone(&self, position: usize) -> bool {
         self.undone.contains(&position)
     }
 
-    /// Whether there is no event.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.items.is_empty()
     }
-    /// Whether the limit has cost an event.
+    /// Whether an event was dropped because of the size limit.
     pub fn has_lost(&self) -> bool {
         self.has_lost
     }

@@ -6,15 +6,16 @@
 
 use std::cell::Cell;
 
-/// Steps that comparing may take beside [`STEPS_A_BYTE`]. One takes about a nanosecond.
+/// The steps that matching may take in addition to [`STEPS_PER_BYTE`]. One step takes about a nanosecond.
 const STEPS_FREE: usize = 1 << 24;
-/// Patterns that people write take one or two steps a byte of text. `*aaa...ab` takes as many as it is long.
-const STEPS_A_BYTE: usize = 8;
+/// The steps allowed per byte of text. Ordinary patterns take one or two. `*aaa...ab` takes as many as it has
+/// bytes.
+const STEPS_PER_BYTE: usize = 8;
 
-/// A pattern, and how much comparing with it may still take.
+/// A pattern with a budget of matching steps.
 pub struct Pattern<'a> {
     bytes: &'a [u8],
-    /// Steps that are left, and that were there in all.
+    /// The steps that remain. `granted` is the total that has been allowed so far.
     left: Cell<usize>,
     granted: Cell<usize>,
 }
@@ -23,23 +24,23 @@ impl<'a> Pattern<'a> {
     pub fn new(bytes: &'a [u8]) -> Pattern<'a> {
         Pattern { bytes, left: Cell::new(STEPS_FREE), granted: Cell::new(STEPS_FREE) }
     }
-    /// Whether all of `text` matches; not to be believed once it is too costly.
+    /// Whether all of `text` matches. The result is meaningless once `is_too_costly` is true.
     pub fn matches(&self, text: &[u8]) -> bool {
         if self.is_too_costly() {
             return false;
         }
-        let more = STEPS_A_BYTE * text.len();
+        let more = STEPS_PER_BYTE * text.len();
         self.granted.set(self.granted.get() + more);
         let mut left = self.left.get() + more;
         let matched = matches(self.bytes, text, &mut left);
         self.left.set(left);
         matched
     }
-    /// Steps that were taken.
+    /// The number of steps taken so far.
     pub fn steps(&self) -> usize {
         self.granted.get() - self.left.get()
     }
-    /// Whether comparing would have kept everybody waiting.
+    /// Whether matching has used up its budget, and was stopped so as not to delay other clients.
     pub fn is_too_costly(&self) -> bool {
         self.left.get() == 0
     }
@@ -54,7 +55,7 @@ pub fn literal_prefix(pattern: &[u8]) -> Vec<u8> {
     prefix
 }
 
-/// Whether all of `text` matches `pattern`; not if that takes more steps than are left.
+/// Whether all of `text` matches `pattern`. Returns false if the steps in `left` run out.
 fn matches(pattern: &[u8], text: &[u8], left: &mut usize) -> bool {
     let (mut p, mut t) = (0, 0);
     // After the last `*`: the rest of the pattern, and where in the text it is tried next.
@@ -80,7 +81,8 @@ fn matches(pattern: &[u8], text: &[u8], left: &mut usize) -> bool {
     false
 }
 
-/// How much of the pattern stands for one byte, and whether it matches `byte`.
+/// Matches one byte against the first element of the pattern. Returns the element's length, and whether it
+/// matches.
 fn single(pattern: &[u8], byte: u8) -> (usize, bool) {
     match pattern {
         [] => (1, false),
@@ -167,11 +169,11 @@ mod tests {
     }
 
     #[test]
-    fn who_makes_pattern_and_text_long_does_not_hold_everybody_up() {
+    fn a_long_pattern_and_text_stop_at_the_step_limit() {
         let (long, text) = ("*".to_string() + &"a".repeat(1 << 19) + "b", "a".repeat(1 << 20));
         let pattern = Pattern::new(long.as_bytes());
         assert!(!pattern.matches(text.as_bytes()) && pattern.is_too_costly());
-        assert_eq!(pattern.steps(), STEPS_FREE + STEPS_A_BYTE * text.len());
+        assert_eq!(pattern.steps(), STEPS_FREE + STEPS_PER_BYTE * text.len());
         let pattern = Pattern::new(b"*ab");
         assert!((0..10).all(|_| !pattern.matches(text.as_bytes())) && !pattern.is_too_costly());
     }

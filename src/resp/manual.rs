@@ -1,4 +1,4 @@
-//! Makes `docs/reference/redis-commands.md` of the command table.
+//! Generates `docs/reference/redis-commands.md` from the command table.
 
 use crate::acl::categories::absent_subcommands;
 use crate::command::Group;
@@ -6,7 +6,7 @@ use crate::support::{ABSENT, ABSENT_AT_LEVEL_3, lists};
 use crate::table::{COMMANDS, find};
 use quorate_core::base::SortedMap;
 
-/// How supported commands differ from those of Redis 8, and their names.
+/// Each difference from Redis 8, with the names of the supported commands that it applies to.
 static DIFFERENT: &[(&str, &str)] = &[
     (
         "Has [quotas, and replicates users](../operating/users.md). The log also records unknown subcommands that a user may not run.",
@@ -61,7 +61,7 @@ static DIFFERENT: &[(&str, &str)] = &[
     ("Returns an array, which is empty for an unknown index.", "ft.aliaslist"),
 ];
 
-/// The commands that Redis does not have, beside those on models.
+/// The commands that Redis does not have, apart from the `MODEL.*` commands.
 const OWN: &str = "conflict.list conflict.resolve ifversion keyversion once receipt";
 
 fn table(heading: &str, rows: impl Iterator<Item = (String, &'static str)>) -> String {

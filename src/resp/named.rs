@@ -1,12 +1,13 @@
-//! How `ONCE` appears in a batch.
+//! The encoding of `ONCE` in a batch. `ONCE` gives a command a *name*, which is a client id and a sequence
+//! number. The store keeps a record of each client's replies, so that a retried command runs only once.
 //!
 //! ```text
 //! ONCE   [opcode u8 · is full u8 · sequence u64 · quota u64 · client id] [argument]...
 //! ```
 //! The opcode and the arguments are those of the named command.
 //!
-//! From feature level 6 on, the quota may be *extended*. Lower levels take that for a very large quota, which is harmless, so a native
-//! client need not know the level.
+//! From feature level 6 on, the quota field may be *extended* with an owner and a flag. Lower levels take an
+//! extended field for a very large quota, which is harmless, so a native client need not know the level.
 //!
 //! ```text
 //! extended quota, from the top bit   1 · 0 · is probe · owner 31 bits · quota 30 bits
@@ -18,7 +19,8 @@ use quorate_core::base::{Stamp, level};
 use siphasher::sip::SipHasher13;
 
 pub const CLIENT_ID_BYTES_MAX: usize = 64;
-/// How far the time in a client id may be ahead of the log. Evicting its record raises the horizon above the ids of new clients.
+/// How far the time in a client id may be ahead of the log's time. Once a client's record is evicted, unknown
+/// clients with an id that is no newer are refused, so an id from the future would lock out new clients.
 pub const AHEAD_MS_MAX: u64 = 60 * 1000;
 const FIXED_BYTES: usize = 18;
 pub const NAME_BYTES_MAX: usize = FIXED_BYTES + CLIENT_ID_BYTES_MAX;
@@ -26,23 +28,24 @@ pub const NAME_BYTES_MAX: usize = FIXED_BYTES + CLIENT_ID_BYTES_MAX;
 const EXTENDED: u64 = 0b10 << 62;
 const IS_PROBE: u64 = 1 << 61;
 const QUOTA_BITS: u32 = 30;
-/// A larger quota gives the records no more space.
+/// The largest quota that the extended field holds. A larger quota would give the clients' records no more
+/// space.
 const QUOTA_MAX: u64 = (1 << QUOTA_BITS) - 1;
 const OWNER_MAX: u32 = (1 << 31) - 1;
 
-/// Whose limits a client's record counts against.
+/// The user whose limits a client's record counts against.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Owner(pub u32);
 
 impl Owner {
-    /// That of all records below feature level 6.
+    /// The owner of all records below feature level 6.
     pub const NONE: Owner = Owner(0);
-    /// That of the names which front ends give to blocking commands.
+    /// The owner of the `ONCE` names that front ends give to blocking commands.
     pub const NODES: Owner = Owner(1);
     /// All bits that an owner can have.
     pub const MASK: u64 = OWNER_MAX as u64;
 
-    /// That of the user with this `Account::identity`.
+    /// The owner for the user with this `Account::identity`.
     pub fn of_user(identity: impl AsRef<[u8]>) -> Owner {
         Owner((SipHasher13::new().hash(identity.as_ref()) as u32 & OWNER_MAX).max(2))
     }
@@ -63,7 +66,7 @@ impl<'a> ClientId<'a> {
     }
 }
 
-/// A number of digits only.
+/// Parses a decimal number without a sign.
 pub fn decimal(text: &[u8]) -> Option<u64> {
     std::str::from_utf8(text).ok().filter(|text| !text.starts_with('+'))?.parse().ok()
 }
@@ -72,7 +75,8 @@ pub fn decimal(text: &[u8]) -> Option<u64> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Name<'a> {
     pub op: Op,
-    /// The front found that the command could exceed the group's quota. The store may then only repeat a recorded reply.
+    /// The front end found that the command could exceed the group's quota. The store may then only repeat a
+    /// recorded reply.
     pub is_full: bool,
     pub sequence: u64,
     /// The group's memory quota in bytes, or 0. Not all entries of older releases carry it. Read it with `quota_at`.
@@ -85,8 +89,9 @@ impl<'a> Name<'a> {
     pub fn owned_by(self, owner: Owner) -> Name<'a> {
         Name { quota: EXTENDED | u64::from(owner.0) << QUOTA_BITS | self.quota.min(QUOTA_MAX), ..self }
     }
-    /// Makes an owned name ask only whether its command has run. It names an `EXEC` whose steps are the error for a command that has not,
-    /// as a literal, and then reads of keys that the group must own.
+    /// Turns a name that has an owner into a probe, which only asks whether the named command has run. A
+    /// probe wraps an `EXEC`. Its first step is a literal with the error to return if the command has not
+    /// run, and the other steps are reads of the keys that the group must own.
     pub fn into_probe(self) -> Name<'a> {
         Name { op: Op::Exec, is_full: true, quota: self.quota | IS_PROBE, ..self }
     }

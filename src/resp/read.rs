@@ -45,7 +45,6 @@ pub enum Kind {
 /// A scalar, or the header of an aggregate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Item<'a> {
-    /// Its type.
     pub kind: Kind,
     /// The content of a string, or else the line after the type marker.
     pub bytes: &'a [u8],

@@ -5,7 +5,7 @@
 //! written as Redis writes them: a map as a flat array of keys and values, a set or push as an array, a
 //! boolean as 0 or 1, and a verbatim string as a bulk string.
 
-/// Which replies a connection understands. RESP2 until it says `HELLO 3`.
+/// The protocol version of a connection's replies. It is RESP2 until the client sends `HELLO 3`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Version {
     /// RESP2, which has only five reply types.
@@ -50,11 +50,10 @@ pub struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    /// Writes behind what `out` holds.
+    /// Creates a writer that appends to `out`.
     pub fn new(out: &'a mut Vec<u8>, version: Version) -> Writer<'a> {
         Writer { out, version }
     }
-    /// Whether RESP3 is written.
     pub fn is_resp3(&self) -> bool {
         self.version == Version::Resp3
     }
@@ -63,15 +62,15 @@ impl<'a> Writer<'a> {
     pub fn ok(&mut self) {
         self.out.extend_from_slice(b"+OK\r\n");
     }
-    /// `+text`: a word of ours, without line ends.
+    /// Writes `+text`. The text is the server's own, and has no line ends.
     pub fn simple(&mut self, text: &str) {
         self.line(b'+', text);
     }
-    /// `-CODE text`. Line ends, which a client may have put into a name that the text quotes, become spaces.
+    /// Writes `-CODE text`. Line ends, which a client may have put into a name that the text quotes, become
+    /// spaces.
     pub fn error(&mut self, text: &str) {
         self.line(b'-', text);
     }
-    /// Writes an integer reply.
     pub fn integer(&mut self, number: i64) {
         self.header(b':', number);
     }
@@ -88,11 +87,11 @@ impl<'a> Writer<'a> {
         let start = decimal(number, &mut digits);
         self.bulk(&digits[start..]);
     }
-    /// Nothing, where a value could stand.
+    /// Writes a null in place of a value.
     pub fn null(&mut self) {
         self.out.extend_from_slice(if self.is_resp3() { b"_\r\n" } else { b"$-1\r\n" });
     }
-    /// Nothing, where an array could stand.
+    /// Writes a null in place of an array.
     pub fn null_array(&mut self) {
         self.out.extend_from_slice(if self.is_resp3() { b"_\r\n" } else { b"*-1\r\n" });
     }
@@ -103,23 +102,23 @@ impl<'a> Writer<'a> {
             None => self.null(),
         }
     }
-    /// `len` elements follow.
+    /// Writes the header of an array. The caller then writes `len` elements.
     pub fn array(&mut self, len: usize) {
         self.header(b'*', len as i64);
     }
-    /// `pairs` keys follow, each with its value behind it.
+    /// Writes the header of a map. The caller then writes `pairs` keys, each followed by its value.
     pub fn map(&mut self, pairs: usize) {
         if self.is_resp3() { self.header(b'%', pairs as i64) } else { self.header(b'*', 2 * pairs as i64) }
     }
-    /// `len` different elements follow, in no order.
+    /// Writes the header of a set. The caller then writes `len` distinct elements, in any order.
     pub fn set(&mut self, len: usize) {
         self.header(if self.is_resp3() { b'~' } else { b'*' }, len as i64);
     }
-    /// `len` elements follow, which no command asked for.
+    /// Writes the header of a push, which is not the reply to a command. The caller then writes `len`
+    /// elements.
     pub fn push(&mut self, len: usize) {
         self.header(if self.is_resp3() { b'>' } else { b'*' }, len as i64);
     }
-    /// True or false.
     pub fn boolean(&mut self, value: bool) {
         match (self.version, value) {
             (Version::Resp3, true) => self.out.extend_from_slice(b"#t\r\n"),
@@ -132,7 +131,7 @@ impl<'a> Writer<'a> {
         let text = double_text(number);
         if self.is_resp3() { self.line(b',', &text) } else { self.bulk(text.as_bytes()) }
     }
-    /// Text for people, such as that of INFO.
+    /// Writes human-readable text, such as that of INFO.
     pub fn verbatim(&mut self, text: &str) {
         if !self.is_resp3() {
             return self.bulk(text.as_bytes());
@@ -148,7 +147,7 @@ impl<'a> Writer<'a> {
         self.bulk_integer((millis / 1000) as i64);
         self.bulk_integer((millis % 1000 * 1000) as i64);
     }
-    /// Replies that were written elsewhere, whole.
+    /// Appends complete replies that are already encoded.
     pub fn raw(&mut self, replies: &[u8]) {
         self.out.extend_from_slice(replies);
     }
@@ -181,10 +180,10 @@ impl<'a> Writer<'a> {
     }
 }
 
-/// Digits and sign of the longest 64-bit number.
+/// The length of the longest 64-bit number in decimal, with its sign.
 pub const DIGITS_MAX: usize = 20;
 
-/// Writes `number` in decimal to the end of `digits` and tells where it begins.
+/// Writes `number` in decimal to the end of `digits`, and returns the index where it begins.
 pub fn decimal(number: i64, digits: &mut [u8; DIGITS_MAX]) -> usize {
     let mut rest = number.unsigned_abs();
     let mut at = DIGITS_MAX;

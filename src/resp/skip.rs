@@ -15,17 +15,18 @@ pub fn is_replacement(command: &Command<'_>) -> bool {
     command.op == Op::Set && command.args().eq([SKIPPED.as_bytes()])
 }
 
-/// The batch without the commands for whose number, counted from 1, `is_skipped` holds.
+/// Returns the batch with each command replaced for which `is_skipped` is true. Commands are numbered from 1.
 pub fn skip(batch: &[u8], is_skipped: impl Fn(usize) -> bool) -> Vec<u8> {
     let (mut out, mut replacement, text) = (Vec::new(), Vec::new(), SKIPPED.as_bytes());
     write(&mut replacement, Op::Set, 0, [text].into_iter());
     for (frame, number) in Frames::new(batch).zip(1..) {
         let (op, header) = (Op::from_u8(frame.opcode), frame.args().next().unwrap_or_default());
         let flags = frame.flags & FLAG_RESP3;
-        // Without its scope, the next command would run without its user's rules.
+        // A `SCOPE` is never skipped, or the next command would run without its user's access rules.
         if !is_skipped(number) || op == Some(Op::Scope) {
             write_frame(&mut out, frame.opcode, frame.flags, frame.args());
-        // Queued and named commands are retried automatically, so their numbers must be used up.
+        // `DEFERRED` and `ONCE` commands are retried automatically, so keep the wrapper, which uses up the
+        // sequence number.
         } else if op == Some(Op::Deferred) {
             write(&mut out, Op::Deferred, flags, [header, &replacement].into_iter());
         } else if let Some(name) = Name::decode(header).filter(|_| op == Some(Op::Once)) {

@@ -1,8 +1,8 @@
-//! What a replica reports for `INFO`.
+//! The statistics that a replica reports for `INFO`.
 
 use crate::database;
 
-/// What is counted. Hits and misses are the keys of the reads that this replica has answered.
+/// The counters. Hits and misses count the keys of the reads that this replica has answered.
 #[derive(Clone, Copy)]
 pub enum Count {
     Hits,
@@ -11,15 +11,15 @@ pub enum Count {
     Evicted,
 }
 
-/// For each database but 0, its keys and how many of them expire.
+/// For each database except 0, the number of keys and the number of those with an expiry time.
 pub type Sizes = [[u64; 2]; database::COUNT];
 
 /// Receives the statistics of a replica.
 pub trait Observer: Send + Sync {
-    /// A script calls a command with these arguments.
+    /// Called when a script calls a command with these arguments.
     fn note_call(&self, _op: super::Op, _args: &[Vec<u8>]) {}
-    /// What has happened since the last call, by [`Count`].
+    /// Adds the counts since the last call, indexed by [`Count`].
     fn add(&self, counts: [u64; 4]);
-    /// Is called only if a database other than 0 is in use.
+    /// Reports the sizes of the databases. Called only if a database other than 0 is in use.
     fn set_sizes(&self, sizes: &Sizes);
 }

@@ -1,8 +1,9 @@
-//! Which of Redis's commands are absent.
+//! Lists the Redis commands that this server does not support, with advice for the error message.
 
 use quorate_core::base::level;
 
-/// The advice, and the names. Scripts and ACL rules depend on this list, so it keeps the commands that later levels have added.
+/// The commands that are absent at feature level 3, as pairs of advice and command names. Scripts and ACL
+/// rules depend on this list, so it keeps the commands that later levels have added.
 pub(crate) static ABSENT_AT_LEVEL_3: [(&str, &str); 10] = [
     (
         "geo commands are not supported",
@@ -36,7 +37,8 @@ pub(crate) static ABSENT_AT_LEVEL_3: [(&str, &str); 10] = [
     ),
 ];
 
-/// The same from feature level 4 on. It takes precedence.
+/// Further absent commands and newer advice, from feature level 4 on. This list takes precedence over
+/// `ABSENT_AT_LEVEL_3`.
 pub(crate) static ABSENT: [(&str, &str); 8] = [
     ("move the keys with MOVE", "swapdb"),
     ("fields cannot expire; use EXPIRE on the key", "hgetex hsetex"),

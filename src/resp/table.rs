@@ -3,13 +3,14 @@
 use super::command::Command;
 pub use crate::command::rows::COMMANDS;
 
-/// The error for such a command.
+/// The error for a Redis command that this server does not support. `None` for any other name.
 pub fn unsupported(name: &[u8]) -> Option<String> {
     crate::support::refusal(name, quorate_core::base::level::NEWEST).filter(|_| find(name).is_none())
 }
 
-/// A name as two words that differ for different names of the same length. All letters are made capital by clearing a bit; that maps
-/// other bytes too, but never to a letter, and `find` compares a name that has other bytes in full.
+/// Packs a name into two 64-bit words that differ for different names of the same length. Letters are
+/// converted to upper case by clearing a bit. That changes other bytes too, but never into a letter, and
+/// `find` compares a name that has other bytes in full.
 #[inline]
 const fn words(name: &[u8]) -> (u64, u64) {
     const CAPITALS: u64 = 0xDFDF_DFDF_DFDF_DFDF;
@@ -27,57 +28,58 @@ const fn words(name: &[u8]) -> (u64, u64) {
     }
 }
 
-const PLACES: usize = 512;
+const BUCKETS: usize = 512;
 const NAME_BYTES_MAX: usize = 16;
 
 #[inline]
-const fn place((first, last): (u64, u64), len: usize) -> usize {
+const fn bucket_of((first, last): (u64, u64), len: usize) -> usize {
     let mixed = (first ^ last.rotate_left(29) ^ len as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     (mixed >> 55) as usize
 }
 
 #[derive(Clone, Copy)]
-struct Place {
+struct Bucket {
     words: (u64, u64),
     len: u8,
     /// Whether the name has a dot or an underscore.
     has_punctuation: bool,
-    /// Into `COMMANDS`, plus one; 0 for an empty place.
+    /// The index into `COMMANDS` plus one, or 0 for an empty bucket.
     command: u16,
 }
 
-/// An open table with linear probing, made by the compiler. About half full; `GET` and `SET` come first, so they need no probing.
-static INDEX: [Place; PLACES] = {
-    assert!(COMMANDS.len() < PLACES * 5 / 8 && PLACES == 1 << (64 - 55));
-    let mut index = [Place { words: (0, 0), len: 0, has_punctuation: false, command: 0 }; PLACES];
+/// A hash table with linear probing, built at compile time. It is about half full. `GET` and `SET` are
+/// inserted first, so they need no probing.
+static INDEX: [Bucket; BUCKETS] = {
+    assert!(COMMANDS.len() < BUCKETS * 5 / 8 && BUCKETS == 1 << (64 - 55));
+    let mut index = [Bucket { words: (0, 0), len: 0, has_punctuation: false, command: 0 }; BUCKETS];
     let mut i = 0;
     while i < COMMANDS.len() {
         let name = COMMANDS[i].name.as_bytes();
         assert!(name.len() <= NAME_BYTES_MAX);
         let words = words(name);
-        let mut at = place(words, name.len());
+        let mut at = bucket_of(words, name.len());
         while index[at].command != 0 {
-            at = (at + 1) % PLACES;
+            at = (at + 1) % BUCKETS;
         }
         let mut letters = 0;
         while letters < name.len() && name[letters].is_ascii_lowercase() {
             letters += 1;
         }
         let has_punctuation = letters < name.len();
-        index[at] = Place { words, len: name.len() as u8, has_punctuation, command: i as u16 + 1 };
+        index[at] = Bucket { words, len: name.len() as u8, has_punctuation, command: i as u16 + 1 };
         i += 1;
     }
     index
 };
 
-/// The command of a name, in letters of either case.
+/// Finds a command by its name, ignoring case.
 #[inline]
 pub fn find(name: &[u8]) -> Option<&'static Command> {
     if NAME_BYTES_MAX < name.len() {
         return None;
     }
     let words = words(name);
-    let mut at = place(words, name.len());
+    let mut at = bucket_of(words, name.len());
     loop {
         let found = &INDEX[at];
         if found.command == 0 {
@@ -88,7 +90,7 @@ pub fn find(name: &[u8]) -> Option<&'static Command> {
             let is_equal = !found.has_punctuation || command.name.as_bytes().eq_ignore_ascii_case(name);
             return is_equal.then_some(command);
         }
-        at = (at + 1) % PLACES;
+        at = (at + 1) % BUCKETS;
     }
 }
 

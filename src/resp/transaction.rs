@@ -1,18 +1,21 @@
-//! How `WATCH` and `EXEC` appear in a batch.
+//! The encoding of `WATCH` and `EXEC` in a batch.
 //!
 //! ```text
 //! WATCH   [connection u32 · token u64 · previous token u64] [key]...
 //! EXEC    [connection u32 · token u64 · lock u64...] [steps]
 //! ```
-//! The front gives each `WATCH` a new token. Token 0 means that the connection watches nothing. `steps` has the layout of a batch, with two
-//! more opcodes, [`LITERAL`] and [`TIME`]. A transaction is one command, so no batch boundary can split it.
+//! The front end gives each `WATCH` a new token. Token 0 means that the connection watches nothing. `steps`
+//! holds the transaction's commands in the layout of a batch, with two more opcodes, [`LITERAL`] and
+//! [`TIME`]. A transaction is one command, so no batch boundary can split it.
 //!
-//! From feature level 5 on, an `EXEC` in a class with partitions has the locks on its watched keys (`coordination::locks`).
+//! From feature level 5 on, an `EXEC` in a class with partitions carries the locks on its watched keys
+//! (`coordination::locks`).
 
 use crate::Op;
 
-/// A flag of an `EXEC` that a coordinator has made: other groups run the rest of the transaction, so this one may not stop it. On the
-/// command of a program, it says that the steps are tentative. It counts from feature level 6 on.
+/// Marks an `EXEC` as one group's share of a transaction across partitions, built by a coordinator. Other
+/// groups run the rest of the transaction, so this group may not abort it. On the command of a program (see
+/// `coordination`), the flag says that the steps are tentative. It has an effect from feature level 6 on.
 pub const FLAG_SHARE: u8 = 4;
 
 /// The error of a command that has had no effect because of `cause`.
@@ -26,7 +29,8 @@ pub fn stopped(op: Op, cause: &str) -> String {
     }
 }
 
-/// A step whose only argument is its reply: a command such as `PING` that the front has answered.
+/// The opcode of a step whose only argument is its reply, for a command such as `PING` that the front end has
+/// already answered.
 pub const LITERAL: u8 = 254;
 /// A step that replies with the timestamp of its log entry.
 pub const TIME: u8 = 255;
@@ -34,12 +38,12 @@ pub const TIME: u8 = 255;
 /// Bytes of an `EXEC` command in a batch, without its steps.
 pub const EXEC_OVERHEAD: usize = 8 + (4 + Ticket::BYTES) + 4;
 
-/// Names the latest `WATCH` of a connection.
+/// Identifies the latest `WATCH` of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Ticket {
-    /// The connection's index in its front. A later connection reuses it.
+    /// The connection's index in its front end. A later connection reuses it.
     pub connection: u32,
-    /// Unique within one run of the front.
+    /// Unique within one run of the front end.
     pub token: u64,
 }
 

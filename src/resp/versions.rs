@@ -1,13 +1,15 @@
-//! The limits of version histories, which the front end and the store share.
+//! The limits of version histories (the `VERSION.*` commands), which the front end and the store share.
 
 use super::Op;
 
 pub const NAME_BYTES_MAX: usize = 128;
-/// A head is the newest version of its writer, so this also bounds the heads, and the parents that a merge needs.
+/// The maximum number of writers of a history. Each head (a version without successors) is the newest version
+/// of its writer, so this also bounds the heads, and the parents that a merge needs.
 pub const WRITERS_MAX: usize = 256;
 pub const DATA_BYTES_MAX: usize = 64 << 10;
 pub const LISTED_MAX: usize = 1000;
-/// What a version stores besides its arguments: its vector, the parents of a merge, and the fields of a new history.
+/// The most bytes that a version stores besides its arguments: its version vector, the parents of a merge,
+/// and the fields of a new history.
 pub(crate) const GROWTH_MAX: u64 = 3 << 10;
 
 /// An upper bound of the reply to a `VERSION.*` command, in bytes.

@@ -1,8 +1,9 @@
-//! [`Notice`]: tells every replica's node, in log order, who waits in a blocking pop. It only affects timing.
+//! [`Notice`]: tells the node of every replica, in log order, which clients wait in a blocking pop. Notices affect only the timing of wake-ups.
 //!
-//! A notice is the body of a `Class::Relayed` event whose subject is [`NOTICE_HEADER`]. The store makes one for each attempt of a blocked
-//! client. A front end sends one with `RELAY` when its client gives up, and every `RENEW_MS` while it waits.
-//! Older releases ignore it, because there is no group 0.
+//! A notice is the body of a `Class::Relayed` event whose subject is [`NOTICE_HEADER`]. The store makes one
+//! each time a blocked client attempts its pop. A front end sends one with `RELAY` when its client gives up,
+//! and every `RENEW_MS` while the client waits. Older releases ignore notices, because the header names group
+//! 0, which does not exist.
 //!
 //! ```text
 //! notice   connection u64 · status u8 · takes many u8 · kind u64 · (key hash u64 · is ready u8)...
@@ -19,7 +20,8 @@ use siphasher::sip::SipHasher13;
 pub const NOTICE_HEADER: RelayHeader =
     RelayHeader { group: GroupId(0), slot: Slot(0), part: 0, timestamp: Stamp(u64::MAX) };
 
-/// Sequences that differ by a multiple of this replace each other's replies, so the store keeps one reply per connection.
+/// The step between the `ONCE` sequence numbers of a blocked connection's attempts. Numbers that differ by a
+/// multiple of this replace each other's recorded replies, so the store keeps one reply per connection.
 pub const SEQUENCE_STEP: u64 = 128;
 
 /// The kinds of queues. Each consumer group is a kind of its own, from `CONSUMERS` on.
@@ -29,8 +31,8 @@ pub const CONSUMERS: u64 = 2;
 /// Stands for all kinds, for a command such as `DEL`.
 pub const ANY_KIND: u64 = u64::MAX;
 
-/// How often a front end confirms that a client still waits, and the size of a store's list of such clients. Changing either needs a new
-/// feature level.
+/// How often a front end confirms that a client still waits. `LISTED_BYTES_MAX` limits a store's list of such
+/// clients. Changing either needs a new feature level.
 pub const RENEW_MS: u64 = 30_000;
 pub const LISTED_BYTES_MAX: u64 = 128 << 10;
 
@@ -70,7 +72,9 @@ pub fn kind<'a>(op: Op, args: impl Iterator<Item = &'a [u8]>) -> u64 {
     }
 }
 
-/// The connection whose attempt this is. Its client id is `<time>-<node>.<generation>.<shard>.<seat>`. `None` for a client's own `ONCE`.
+/// Identifies the blocked connection that made an attempt, from the attempt's `ONCE` name. Such a client id
+/// is `<time>-<node>.<generation>.<shard>.<connection>`. Returns `None` for a `ONCE` that a client sent
+/// itself.
 pub fn connection_of(name: &Name<'_>) -> Option<u64> {
     let text = name.client.bytes.splitn(2, |byte| *byte == b'-').nth(1)?;
     (text.split(|byte| *byte == b'.').count() == 4 && name.sequence.is_multiple_of(SEQUENCE_STEP))
@@ -81,7 +85,8 @@ pub fn connection_of(name: &Name<'_>) -> Option<u64> {
 pub enum Status {
     /// The attempt has found nothing.
     Waits,
-    /// It has found only keys of other types. That ends a new command, but not one that waits already.
+    /// The attempt has found only keys of other types. That fails a new command, but not one that is already
+    /// waiting.
     WrongType,
     Done,
 }
@@ -158,12 +163,11 @@ pub struct Contention {
 }
 
 impl Contention {
-    /// Its three fields as little-endian `u64`.
+    /// The three fields as little-endian `u64`.
     pub fn encode(self) -> Vec<u8> {
         [self.first, self.now, self.is_ready.into()].map(u64::to_le_bytes).concat()
     }
 
-    /// The inverse of `encode`.
     pub fn decode(mut bytes: &[u8]) -> Option<Contention> {
         let [first, now, is_ready] = [(); 3].map(|()| bytes.try_get_u64_le().ok());
         Some(Contention { first: first?, now: now?, is_ready: is_ready? != 0 })

@@ -1,10 +1,11 @@
-//! Files and durable changes to them, with blocking calls.
+//! Blocking file operations that are durable and safe against crashes.
 //!
-//! A file is replaced in four steps: write `NAME.tmp`, sync it, rename it, and sync the directory. After a crash it has either its old
-//! or its new content. The temporary name is fixed, so that the next attempt removes what a crash left. A file therefore must not have
-//! two writers at a time.
+//! A file is replaced in four steps: write `NAME.tmp`, sync it, rename it, and sync the directory. After a
+//! crash it has either its old or its new content. The temporary name is fixed, so that the next attempt
+//! removes what a crash left. A file therefore must not have two writers at a time.
 //!
-//! The simulator can [`mount()`] its own file system here. Functions that take or return the kernel's handles ignore that.
+//! The simulator can [`mount()`] its own file system here. Functions that take or return the kernel's handles
+//! ignore that.
 
 mod file;
 mod mount;

@@ -1,6 +1,8 @@
-//! What a node needs from its host: configuration, io_uring, metrics, the write-ahead log and authenticated peer links.
+//! The services that a node needs from its host: configuration, io_uring, metrics, the write-ahead log and
+//! authenticated peer connections.
 //!
-//! Nothing here knows a consensus protocol or a command. Records and frames are bytes with a group and a kind.
+//! Nothing here knows a consensus protocol or a command. Records and frames are bytes with a group and a
+//! kind.
 
 pub mod auth;
 pub mod config;

@@ -1,6 +1,6 @@
-//! Someone who sees every message and may act on it. Within the crash model it is the network at its worst: it may hold back or lose
-//! what anyone sends, and never forges. Nodes that it has corrupted, where a protocol endures such, say what it wants them to say
-//! ([`crate::byzantine`]).
+//! The interface of a simulated adversary, which sees every message and may act on it. In the crash model it
+//! controls the network: it may delay or drop any message, but never forges one. With a Byzantine-tolerant
+//! protocol, it also decides what the nodes that it has corrupted send ([`crate::byzantine`]).
 
 pub use quorate_consensus::pbft::attacks::{MessageFate, Outbound};
 
@@ -9,53 +9,59 @@ use quorate_core::wire::{Message, paxos, raft};
 use std::time::Duration;
 
 /// An adversary that sees every message and may act on it. Calls come in the order in which messages leave
-/// their senders, so an adversary is a function of the run.
+/// their senders, so an adversary is deterministic.
 ///
-/// A corrupted node goes on running a correct replica: the adversary twists what that says, keeps from it what it should not hear, and
-/// says in its name, with its keys, whatever it likes.
+/// A corrupted node keeps running a correct replica. The adversary alters that replica's messages, withholds
+/// messages from it, and sends arbitrary messages with its keys.
 pub trait Adversary {
-    /// The nodes that it has corrupted: checkers demand nothing of them.
+    /// The nodes that the adversary has corrupted. The checkers require nothing of them.
     fn corrupted(&self) -> NodeSet {
         NodeSet::default()
     }
-    /// A corrupted node's replica wants to say `send`. What is said instead goes into `out`.
+    /// Called when a corrupted node's replica sends `send`. Appends the messages that are sent instead to
+    /// `out`.
     fn instead(&mut self, _now: Instant, send: Outbound, out: &mut Vec<Outbound>) {
         out.push(send);
     }
-    /// Whether and when a corrupted node's replica is to hear of this.
+    /// Decides whether and when a corrupted node's replica receives a message.
     fn hears(&mut self, _now: Instant, _from: NodeId, _to: NodeId, _message: &Message) -> MessageFate {
         MessageFate::Pass
     }
-    /// What corrupted nodes say of their own accord: asked after each message that leaves any node.
+    /// Appends the messages that corrupted nodes send on their own initiative. Called after each message that
+    /// any node sends.
     fn unasked(&mut self, _now: Instant, _out: &mut Vec<Outbound>) {}
-    /// A message of a correct node is leaving.
+    /// Decides whether a correct node's message is delivered, delayed or dropped.
     fn fate(&mut self, now: Instant, from: NodeId, to: NodeId, message: &Message) -> MessageFate;
-    /// Whether it takes a leaving message of any node out of the network, to return it through [`Adversary::release`].
+    /// Whether the adversary takes a message of any node out of the network, to return it later through
+    /// [`Adversary::release`].
     fn keeps(&mut self, _now: Instant, _from: NodeId, _to: NodeId, _message: &Message) -> bool {
         false
     }
-    /// Returns the kept messages that may go on now. It is asked after each message that leaves, and at the time that it returns.
+    /// Appends the kept messages that may be delivered now. Called after each message that is sent, and again
+    /// at the returned time.
     fn release(&mut self, _now: Instant, _out: &mut Vec<Outbound>) -> Option<Instant> {
         None
     }
-    /// From now on the network obeys nobody. Lies go on; work that has no end does not.
+    /// Ends the adversary's control of the network. Corrupted nodes keep sending false messages, but stop the
+    /// attacks that cause endless work.
     fn calm(&mut self) {}
 }
 
-/// Goes after leaders: as soon as one has something to replicate, all but a few nodes hear it late, so that its entries reach a
-/// minority and another leader comes (thesis, figure 3.7 is such a story).
+/// Attacks leaders. As soon as a leader has entries to replicate, its messages to some nodes are delayed, so
+/// that its entries reach only a minority and another leader is elected. Figure 3.7 of the Raft thesis shows
+/// such a scenario.
 pub(crate) struct LeaderDelayer {
     prng: Prng,
     nodes: u64,
-    /// The newest term that it has seen anyone lead in.
+    /// The newest term in which a leader was seen.
     term: Term,
-    /// Who still hears that leader, as bits by node.
+    /// A bit mask of the nodes that still get that leader's messages on time.
     hears: u64,
     until: Instant,
 }
 
 impl LeaderDelayer {
-    /// Against a cluster of so many nodes.
+    /// Creates an adversary for a cluster of `nodes` nodes.
     pub fn new(prng: Prng, nodes: usize) -> LeaderDelayer {
         LeaderDelayer {
             prng,
@@ -78,12 +84,12 @@ impl Adversary for LeaderDelayer {
         };
         if self.term < term && !entries.is_empty() {
             self.term = term;
-            let is_hunted = self.prng.chance(1, 2);
-            self.hears = if is_hunted { self.prng.below(1 << self.nodes) } else { u64::MAX };
+            let is_attacked = self.prng.chance(1, 2);
+            self.hears = if is_attacked { self.prng.below(1 << self.nodes) } else { u64::MAX };
             self.until = now.after(Duration::from_millis(self.prng.below(3000)));
         }
-        let is_deaf = term == self.term && now < self.until && self.hears >> (to.0 - 1) & 1 == 0;
-        if is_deaf { MessageFate::Hold(self.until.since(now)) } else { MessageFate::Pass }
+        let is_delayed = term == self.term && now < self.until && self.hears >> (to.0 - 1) & 1 == 0;
+        if is_delayed { MessageFate::Hold(self.until.since(now)) } else { MessageFate::Pass }
     }
 }
 
@@ -94,7 +100,7 @@ mod tests {
     use quorate_core::wire::Entry;
 
     #[test]
-    fn a_hunter_parts_some_leader_from_a_majority() {
+    fn the_delayer_separates_some_leader_from_a_majority() {
         let append = |term| {
             let entries = vec![Entry { term: Term(term), slot: Slot(term), ..Entry::default() }];
             let (prev_slot, prev_term, commit) = (Slot(0), Term(0), Slot(0));

@@ -1,5 +1,5 @@
-//! Liars in the simulated world: which nodes of a cluster lie, and how, as a seed draws it or a test says. The attacks themselves are
-//! those of [`quorate_consensus::pbft::attacks`], which real nodes can play too.
+//! Chooses the Byzantine nodes of a simulated cluster and their attacks, from a seed or as a test specifies.
+//! The attacks are those of [`quorate_consensus::pbft::attacks`], which real nodes can run too.
 
 pub use quorate_consensus::pbft::attacks::{Attack, PbftAttackers, mutate, sign};
 
@@ -9,16 +9,17 @@ use super::options::{Fault, Options, ProtocolName};
 use quorate_core::base::{Arrange, Instant, NodeId, NodeSet, Prng};
 use quorate_core::wire::Message;
 
-/// `corrupted` nodes of a cluster, and what they do.
+/// Creates the attackers for the `corrupted` nodes of a cluster.
 ///
 /// # Panics
-/// When more are corrupted than the group endures, or none.
+///
+/// If no node is corrupted, or more than the group tolerates.
 pub(crate) fn among(prng: Prng, common: &Common, corrupted: NodeSet, attacks: &[Attack]) -> PbftAttackers {
     let keys = corrupted.iter().map(|node| (node, keys(node, common.nodes))).collect();
     PbftAttackers::new(prng, common.nodes, common.pbft.clone(), keys, attacks)
 }
 
-/// Those that a seed stands for, if any.
+/// Draws the corrupted nodes and their attacks at random. Some seeds have none.
 pub(crate) fn draw(mut prng: Prng, common: &Common, options: &Options) -> Option<PbftAttackers> {
     let f = common.pbft.faulty_max.unwrap_or((common.nodes.max(1) - 1) / 3);
     let is_drawn = prng.chance(2, 3) && options.faults.has(Fault::Byzantine);
@@ -31,11 +32,10 @@ pub(crate) fn draw(mut prng: Prng, common: &Common, options: &Options) -> Option
         corrupted.insert(NodeId(1 + prng.below(common.nodes as u64) as u8));
     }
     let count = 1 + prng.below(3);
-    // Nobody compares replies here.
-    let all: Vec<Attack> = Attack::ALL.iter().copied().filter(|attack| !attack.is_of_a_store()).collect();
+    // Skip the attacks on a store, because this simulation does not compare replies.
+    let all: Vec<Attack> = Attack::ALL.iter().copied().filter(|attack| !attack.falsifies_replies()).collect();
     let any = |_| all[prng.below(all.len() as u64) as usize];
     let mut attacks: Vec<Attack> = (0..count).map(any).collect();
-    // Who says nothing tells no other lie.
     attacks.arrange();
     attacks.dedup();
     let seed = prng.next_u64();

@@ -1,5 +1,6 @@
-//! Sometimes this happens: what a sweep must have met with, or it proves less than it seems to. An assertion that something always
-//! holds says nothing about what was never reached (Antithesis and FoundationDB call these "sometimes assertions").
+//! Counts the situations that a sweep (a series of seeded runs) has reached. An invariant that always holds
+//! proves nothing about a situation that never occurred, so a sweep must reach each of them. Antithesis and
+//! FoundationDB call these "sometimes assertions".
 
 use super::network::Break;
 use super::options::{Options, ProtocolName, SimLevel};
@@ -7,7 +8,7 @@ use super::options::{Options, ProtocolName, SimLevel};
 /// Makes the enum and its names from one list.
 macro_rules! reached {
     ($($(#[doc = $text:literal])+ $variant:ident = $name:literal;)+) => {
-        /// Something that a sweep should meet with.
+        /// A situation that a sweep should reach.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub enum Reached { $($(#[doc = $text])+ $variant),+ }
 
@@ -23,13 +24,13 @@ macro_rules! reached {
 }
 
 reached! {
-    /// A node came to lead.
+    /// A node became the leader.
     Elected = "elected";
-    /// A leader stopped leading and lived on.
+    /// A leader stepped down without crashing.
     Deposed = "deposed";
     /// A leader handed over.
     Transferred = "leadership handed over";
-    /// Entries were cut from a log.
+    /// Entries were truncated from a log.
     Cut = "entries cut";
     /// An entry was committed by a leader of a later term than its own.
     OlderTerm = "entry of an older term committed";
@@ -39,15 +40,15 @@ reached! {
     Fetched = "old entries fetched";
     /// A leader's snapshot became a follower's state.
     Installed = "snapshot installed";
-    /// A batch of an earlier attempt came to the log twice and took effect once.
+    /// A retried batch was logged twice and took effect once.
     Duplicate = "duplicate batch filtered";
-    /// A batch came to the log before an earlier one of its origin.
+    /// A batch was logged before an earlier batch of its origin.
     Gap = "batch before its turn filtered";
     /// A write was answered.
     Written = "write answered";
-    /// A client was told that its write was not appended.
+    /// A client's write was refused without being appended.
     WriteRefused = "write refused";
-    /// A client was told that its write may or may not have been appended.
+    /// A client's write ended with an unknown outcome.
     WriteUnknown = "write with unknown outcome";
     /// A read was answered.
     Read = "read answered";
@@ -55,47 +56,48 @@ reached! {
     FollowerRead = "read answered by a follower";
     /// A read was refused.
     ReadRefused = "read refused";
-    /// Of the unfinished writes of a crashed node some survived and some did not.
+    /// Only some of the unfinished writes of a crashed node survived.
     Torn = "writes torn by a crash";
-    /// A group came to another epoch.
+    /// A group entered a new epoch.
     Reconfigured = "members changed";
-    /// A node came to a group that was there.
+    /// A node joined an existing group.
     Joined = "newcomer joined";
     /// A node crashed again as soon as it was back.
     Storm = "restart storm";
     /// All nodes crashed at once.
     Blackout = "blackout";
-    /// A node stood still.
+    /// A node was paused.
     Paused = "pause";
     /// A replica took no input because its store was full.
     Stalled = "replica held up by its store";
-    /// A node was told to go down in order.
+    /// A node began a graceful shutdown.
     Drained = "orderly shutdown";
     /// A wall clock was set.
     Jumped = "wall clock set";
-    /// Two sides heard nothing of each other.
+    /// The network split into two sides.
     Split = "split";
-    /// One node was alone.
+    /// One node was isolated.
     Alone = "node alone";
-    /// One node heard both sides.
+    /// One node reached both sides of a split.
     Bridge = "bridge";
-    /// Each node heard its neighbours only.
+    /// Each node reached only its neighbours.
     Ring = "ring";
-    /// Single directions were cut.
+    /// Links were cut in one direction only.
     Directions = "single directions cut";
-    /// A cut came and went.
+    /// A link was cut and restored repeatedly.
     Flapped = "flapping cut";
     /// A link was full.
     Overflow = "link full";
     /// A message was held back on purpose.
     Held = "message held back";
-    /// A corrupted node said, or kept from its replica, what a correct one would not. PBFT's, like what follows.
+    /// A corrupted node sent or withheld a message, unlike a correct node. This and the next two need a
+    /// Byzantine-tolerant protocol.
     FaultyAction = "lie";
-    /// A correct node accused a liar.
+    /// A correct node accused a Byzantine node.
     Accused = "liar accused";
-    /// A correct node has proof against a liar.
+    /// A correct node has proof against a Byzantine node.
     ProvenFault = "liar convicted";
-    /// While healing, a side without a majority ended everything that was asked of it.
+    /// While healing, a side without a majority ended all its requests instead of leaving them open.
     RightToWait = "minority ends what it cannot do";
     /// While healing, a side with a majority made progress without the rest.
     CoreProgress = "majority makes progress alone";
@@ -103,7 +105,7 @@ reached! {
     BallotRejected = "ballot rejected";
     /// A Paxos proposer took over the value of an earlier ballot.
     ValueAdopted = "value of an earlier ballot adopted";
-    /// A write of a file failed once. Level 2, like all that follow.
+    /// A write of a file failed once. This and the following ones need simulator level 2.
     WriteFailed = "failed write";
     /// A disk was full.
     DiskFull = "full disk";
@@ -119,21 +121,21 @@ reached! {
     ShortTransfer = "short read or write of a file";
     /// A connection was reset.
     Reset = "connection reset";
-    /// One side of a connection knew nothing of its end.
+    /// One side of a connection did not notice that it was closed.
     HalfOpen = "half-open connection";
-    /// What travels between nodes was changed on the way.
+    /// Traffic between nodes was modified in transit.
     Tampered = "tampered connection";
-    /// A frame between nodes came again.
+    /// A frame between nodes was replayed.
     Replayed = "repeated frame";
-    /// A start ended in the midst of its writes.
+    /// A node crashed during the writes of its startup.
     CutStart = "start cut short";
-    /// A node ended by an error of its own.
+    /// A node stopped because of an error of its own.
     Ended = "node ended by an error";
     /// A node whose disk had lost something did not start.
     Refused = "damaged node refused to start";
     /// A snapshot was made durable.
     Snapshotted = "snapshot made";
-    /// Signatures were checked before the replica saw them. PBFT's.
+    /// Signatures were verified before the replica saw them. Needs a Byzantine-tolerant protocol.
     VerifiedAhead = "signature checked ahead";
     /// A node's disks went back to an older copy.
     RolledBack = "disks rolled back";
@@ -143,7 +145,7 @@ reached! {
     ChangeRefused = "change of members refused";
     /// A leader accepted a change after which it does not vote.
     LeaderRemoved = "leader removed";
-    /// A member with a generation granted a vote.
+    /// A member that reuses an earlier member's position granted a vote.
     GenerationVotes = "later holder of a position voted";
     /// A witness stored an entry.
     WitnessFed = "witness held entries";
@@ -155,7 +157,8 @@ reached! {
     GroupCreated = "group created";
     /// A group was dropped.
     GroupDropped = "group dropped";
-    /// A crash lost a catalog that the shard had begun to follow. Level 1, like all that follow.
+    /// A crash lost a catalog that the shard had begun to follow. This and all that follow are counted at
+    /// simulator level 1.
     CatalogLost = "catalog lost in a crash";
     /// A node restarted with the records of a group that its catalog no longer lists.
     DropRepeated = "drop repeated after a crash";
@@ -170,7 +173,7 @@ reached! {
 }
 
 impl Reached {
-    /// What a sweep of this level should meet with.
+    /// The situations that a sweep at this simulator level should reach.
     pub(crate) fn of(level: SimLevel) -> &'static [Reached] {
         let first_of_two = Reached::WriteFailed as usize;
         match level {
@@ -178,7 +181,7 @@ impl Reached {
             SimLevel::Two => OF_LEVEL_TWO,
         }
     }
-    /// What a sweep with these options reports.
+    /// The situations that a sweep with these options reports.
     pub fn with(options: &Options) -> impl Iterator<Item = Reached> + use<> {
         (if options.has_operations() { OF_OPERATIONS } else { Reached::of(options.level) })
             .iter()
@@ -200,7 +203,7 @@ impl Reached {
             _ => true,
         }
     }
-    /// What only a sweep with `Options::members` can reach.
+    /// The situations that only a sweep with `Options::members` can reach.
     pub fn of_members(options: &Options) -> &'static [Reached] {
         let all = match options.protocol.capabilities().has_witnesses() {
             true => &Reached::ALL[Reached::JointCommitted as usize..=Reached::WitnessLed as usize],
@@ -218,7 +221,7 @@ impl Reached {
 }
 
 impl Break {
-    /// What a sweep has met with when the network breaks so.
+    /// The situation that this kind of network fault counts as.
     pub fn reached(self) -> Reached {
         match self {
             Break::Split => Reached::Split,
@@ -230,7 +233,7 @@ impl Break {
     }
 }
 
-/// At level 2 less is seen of what nodes do inside, and more of what happens to them.
+/// Simulator level 2 observes less of the nodes' internals, and injects more kinds of faults.
 const OF_LEVEL_TWO: &[Reached] = {
     use Reached::*;
     &[
@@ -288,9 +291,9 @@ const OF_OPERATIONS: &[Reached] = {
         ChangeRefused,
     ]
 };
-/// What only Raft can meet with.
+/// The situations that only Raft can reach.
 const OF_RAFT: &[Reached] = &[Reached::Cut, Reached::OlderTerm, Reached::Conflict];
-/// What only a Byzantine-tolerant protocol can meet with.
+/// The situations that only a Byzantine-tolerant protocol can reach.
 const OF_BYZANTINE: &[Reached] = &[
     Reached::FaultyAction,
     Reached::Accused,
@@ -300,7 +303,7 @@ const OF_BYZANTINE: &[Reached] = &[
     Reached::VerifiedAhead,
 ];
 
-/// How often each was met with.
+/// How often each situation was reached.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Coverage([u64; Reached::ALL.len()]);
 
@@ -311,7 +314,7 @@ impl Default for Coverage {
 }
 
 impl Coverage {
-    /// These counts, in the order of [`Reached::ALL`]; `None` when there are not as many.
+    /// Builds the coverage from counts in the order of [`Reached::ALL`]. `None` if their number differs.
     pub fn of(counts: &[u64]) -> Option<Coverage> {
         counts.try_into().ok().map(Coverage)
     }
@@ -320,19 +323,19 @@ impl Coverage {
     pub(crate) fn saw(&mut self, what: Reached) {
         self.0[what as usize] += 1;
     }
-    /// This has happened so often.
+    /// Counts `times` occurrences of `what`.
     pub(crate) fn saw_times(&mut self, what: Reached, times: u64) {
         self.0[what as usize] += times;
     }
-    /// How often it has happened.
     pub fn count(&self, what: Reached) -> u64 {
         self.0[what as usize]
     }
-    /// Adds what another run has met with.
+    /// Adds the counts of another run.
     pub fn add(&mut self, other: &Coverage) {
         self.0.iter_mut().zip(other.0).for_each(|(sum, count)| *sum += count);
     }
-    /// What has never happened, and should in a sweep of this level and protocol.
+    /// The situations that were never reached, although a sweep of this simulator level and protocol should
+    /// reach them.
     pub fn missing(&self, level: SimLevel, protocol: ProtocolName) -> Vec<Reached> {
         let is_missing = |what: &Reached| self.count(*what) == 0 && what.occurs_in(protocol);
         Reached::of(level).iter().copied().filter(is_missing).collect()
@@ -355,7 +358,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_never_happened_is_missing() {
+    fn a_situation_that_was_never_reached_is_reported_as_missing() {
         let (mut all, mut one) = (Coverage::default(), Coverage::default());
         one.saw(Reached::Torn);
         one.saw(Reached::Torn);

@@ -1,5 +1,6 @@
-//! A state machine small enough to be seen through: the newest write of each key, what each origin has had applied, and a hash
-//! chain over everything, so that two machines at the same slot are equal or a checker says so.
+//! A minimal state machine for the simulator. It keeps the slot of each key's newest write, the last applied
+//! sequence number of each origin (a front end that submits batches), and a hash chain over all entries. So a
+//! checker can detect any difference between two machines at the same slot.
 
 use bytes::Bytes;
 use quorate_core::base::{Body, GroupId, NodeId, Origin, Slot, SortedMap, Stamp, Term};
@@ -19,19 +20,19 @@ pub struct Machine {
     stamp: Stamp,
     /// Hash of every applied entry, in order.
     pub chain: u64,
-    /// The newest boot of each front, and its newest applied sequence.
+    /// For each node and front end: its newest incarnation, and its last applied sequence number.
     sessions: SortedMap<(u8, u8), (u64, u64)>,
     /// The slot that wrote each key last.
     pub keys: BTreeMap<u8, u64>,
-    /// Who is in the group, where that was changed.
+    /// The group's membership, if it was changed.
     pub members: Members,
 }
 
-/// Stands before the members in a saved state, where a key could stand.
+/// Marks the start of the members in a saved state. It takes the place of a key.
 const MEMBERS: u64 = u64::MAX;
 
 impl Machine {
-    /// Applies the next entry. Tells what became of its batch, if it carries one.
+    /// Applies the next entry. If it carries a batch, returns whether that took effect.
     pub(crate) fn apply(&mut self, entry: &Entry) -> Option<Verdict> {
         assert_eq!(entry.slot, self.applied.next(), "entries are applied one by one");
         assert!(self.stamp <= entry.stamp, "stamps never fall");
@@ -63,13 +64,13 @@ impl Machine {
         verdict
     }
 
-    /// The newest applied sequence of a front.
+    /// The last applied sequence number of an origin.
     pub fn last_of(&self, origin: Origin) -> u64 {
         let session = self.sessions.get(&(origin.node.0, origin.lane));
         session.filter(|(boot, _)| *boot == origin.boot).map_or(0, |(_, last)| *last)
     }
 
-    /// What a core must know of it.
+    /// The snapshot metadata that a protocol core needs.
     pub(crate) fn snapshot_meta(&self) -> SnapshotMeta {
         let settled = |(&(node, lane), &(boot, last)): (&(u8, u8), &(u64, u64))| {
             (Origin { node: NodeId(node), lane, boot }, last)
@@ -78,12 +79,12 @@ impl Machine {
         SnapshotMeta { members: Body::new(self.members.bytes().into()), settled }
     }
 
-    /// Names a snapshot of it.
+    /// The id of a snapshot of the current state.
     pub(crate) fn id(&self, group: GroupId) -> SnapshotId {
         SnapshotId { group, slot: self.applied, term: self.term, stamp: self.stamp }
     }
 
-    /// Stands for the whole state.
+    /// A hash of the whole state.
     pub(crate) fn digest(&self) -> u64 {
         let header = [self.applied.0, self.term.0, self.stamp.0, self.chain].into_iter().fold(0, mix);
         let sessions =
@@ -106,7 +107,7 @@ impl Machine {
         words.flat_map(u64::to_le_bytes).chain(members).collect()
     }
 
-    /// The state that was saved; panics when the bytes are others, for the simulated network changes none.
+    /// Decodes a saved state. Panics on invalid bytes, because the simulated network corrupts none.
     pub(crate) fn load(bytes: &[u8]) -> Machine {
         assert_eq!(bytes.len() % 8, 0);
         let mut words = bytes.as_chunks::<8>().0.iter().map(|word| u64::from_le_bytes(*word));
@@ -127,7 +128,7 @@ impl Machine {
     }
 }
 
-/// Stands for an entry's whole content.
+/// A hash of an entry's whole content.
 pub fn digest(entry: &Entry) -> u64 {
     let Entry { term, slot, stamp, kind, origin, sequence, min_pending, memory_mib_max, body } = entry;
     let words = [
@@ -144,7 +145,7 @@ pub fn digest(entry: &Entry) -> u64 {
     body.bytes().iter().fold(header, |hash, byte| mix(hash, u64::from(*byte)))
 }
 
-/// One step of a hash: not for enemies.
+/// One step of a non-cryptographic hash.
 pub fn mix(hash: u64, word: u64) -> u64 {
     let mixed = (hash.rotate_left(5) ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     mixed ^ (mixed >> 29)
@@ -156,7 +157,7 @@ mod tests {
     use quorate_core::base::GROUP_ONE;
 
     #[test]
-    fn what_is_saved_is_loaded_and_a_batch_counts_once() {
+    fn a_saved_state_round_trips_and_a_batch_counts_once() {
         let mut machine = Machine::default();
         let origin = Origin { node: NodeId(2), lane: 0, boot: 3 };
         let body = Body::new(Bytes::from_static(b"k"));

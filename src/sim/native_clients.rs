@@ -1,10 +1,14 @@
-//! A world of native clients: their real cores and the real stores of the replicas, with an oracle in place of agreement.
+//! Simulates native clients. It runs their real cores and the replicas' real stores, but replaces consensus
+//! with one shared log, which each replica applies at its own pace.
 //!
-//! What replicas agree on is tried elsewhere; here it is one list, from which each applies at its own pace. Tried is what clients make of
-//! replies: some replicas lag, `f` of them lie with one voice, and messages are lost, repeated and late; in every other run members come
-//! and go, which clients learn by charters. One client counts up, the other reads. What must hold: no increment counts twice or is answered
-//! with another's number, no read misses what was acknowledged before it began or what an earlier read showed, and in the end, without
-//! faults, everything is answered.
+//! It tests how clients handle replies. Some replicas lag, `f` of them send the same false reply, and
+//! messages are lost, duplicated and delayed. In half of the runs the membership changes, which clients learn
+//! from epoch certificates. One client increments a counter, and the other reads it. These properties must
+//! hold:
+//!
+//! - No increment counts twice, or gets the result of another.
+//! - No read misses a value that was acknowledged, or shown by another read, before it began.
+//! - Once the faults end, every request is answered.
 
 use quorate_consensus::bft::{CertificateChain, Quorum, quorum_of};
 use quorate_core::base::ring::{Consumer, ring};
@@ -27,26 +31,27 @@ use std::time::Duration;
 
 const WRITER: NodeId = NodeId(64);
 const READER: NodeId = NodeId(65);
-/// Steps with faults, and how many more may pass until everything is answered.
+/// The number of steps with faults. Within `STEPS_TO_HEAL` further steps, every request must be answered.
 const STEPS: u64 = 4_000;
 const STEPS_TO_HEAL: u64 = 40_000;
-/// Demands of a client that are not answered.
+/// The most unanswered requests of a client.
 const REQUESTS_MAX: usize = 3;
 
-/// The distance of checkpoints, and half the window: an amendment is in force a few slots after its own.
+/// The checkpoint interval, which is half the window. A reconfiguration takes effect a few slots after its
+/// request.
 const CHECKPOINT_EVERY: u64 = 4;
-/// Changes of members in a run, and how many steps lie between two of them, about.
+/// The most membership changes in a run. `CHANGE_EVERY` is the mean number of steps between two.
 const CHANGES_MAX: usize = 5;
 const CHANGE_EVERY: u64 = 500;
 
-/// What a run came to.
+/// The counts of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RunSummary {
     /// Increments that were answered.
     pub written: u64,
     /// Reads that were answered.
     pub read: u64,
-    /// Those of them that were not ordered.
+    /// Reads that were answered on the fast path, without being ordered.
     pub fast: u64,
     /// Attempts after the first.
     pub again: u64,
@@ -65,21 +70,21 @@ struct Replica {
     is_slow: bool,
 }
 
-/// What both clients know and what is demanded of their answers.
+/// The history of both clients' answers, against which each new answer is checked.
 #[derive(Default)]
-struct Book {
+struct History {
     issued: u64,
     /// The highest number that an answer to an increment or to a read has shown.
     shown: u64,
-    /// By sequence: the answers to increments.
+    /// The result of each increment, by its sequence number.
     written: SortedMap<u64, u64>,
-    /// By id: what had been shown when the read began.
+    /// The value of `shown` when each open read began, by its id.
     reads: SortedMap<u64, u64>,
     last_read: u64,
     summary: RunSummary,
 }
 
-/// Replicas of one time, and the last slot before it.
+/// An epoch's membership, and the last slot before the epoch.
 struct Epoch {
     since: Slot,
     membership: Membership,
@@ -94,13 +99,13 @@ struct World {
     changes_left: usize,
     clients: [Core; 2],
     log: Vec<Entry>,
-    /// On their way, in no order.
+    /// The messages in flight, in no order.
     network: Vec<(NodeId, Outgoing)>,
     is_healing: bool,
-    book: Book,
+    history: History,
 }
 
-/// Runs a seed. What does not hold is said in a sentence.
+/// Runs a seed. The error describes the property that was violated.
 pub fn run(seed: u64, fast_reads: bool) -> Result<RunSummary, String> {
     let mut world = World::new(seed, fast_reads);
     for _ in 0..STEPS {
@@ -119,7 +124,7 @@ pub fn run(seed: u64, fast_reads: bool) -> Result<RunSummary, String> {
     ))
 }
 
-/// As whom a replica signs.
+/// The signing key of a replica or client.
 fn key(id: NodeId) -> SigningKey {
     SigningKey::from_entropy([id.0; 32])
 }
@@ -182,17 +187,17 @@ impl World {
             Core::new(settings, CertificateChain::new(GROUP_ONE, membership.clone()), key(me))
         };
         let clients = [client(WRITER), client(READER)];
-        let (now, log, network, book) = (Instant::ZERO, Vec::new(), Vec::new(), Book::default());
+        let (now, log, network, history) = (Instant::ZERO, Vec::new(), Vec::new(), History::default());
         let (changes_left, is_healing) = (CHANGES_MAX * usize::from(prng.chance(1, 2)), false);
         let epochs = vec![Epoch { since: Slot::ZERO, membership }];
-        World { prng, now, replicas, epochs, changes_left, clients, log, network, is_healing, book }
+        World { prng, now, replicas, epochs, changes_left, clients, log, network, is_healing, history }
     }
 
     fn summary(&self) -> RunSummary {
         let again = self.clients.iter().map(|client| client.counters().again).sum();
         let unknown = self.clients.iter().map(|client| client.counters().indeterminate).sum();
         let epoch = self.clients[1].lineage().latest().epoch;
-        RunSummary { fast: self.clients[1].counters().fast, again, unknown, epoch, ..self.book.summary }
+        RunSummary { fast: self.clients[1].counters().fast, again, unknown, epoch, ..self.history.summary }
     }
 
     fn step(&mut self) -> Result<(), String> {
@@ -201,7 +206,7 @@ impl World {
             self.change_members();
         }
         match self.prng.below(8) {
-            0 if !self.is_healing => self.want(),
+            0 if !self.is_healing => self.issue_request(),
             1..=3 => self.deliver(),
             _ => self.apply(),
         }
@@ -212,31 +217,31 @@ impl World {
             let from = [WRITER, READER][client];
             self.network.extend(self.clients[client].outgoing.drain(..).map(|outgoing| (from, outgoing)));
             let answers: Vec<Answer> = std::mem::take(&mut self.clients[client].answers);
-            answers.into_iter().try_for_each(|answer| self.book.hear(answer))?;
+            answers.into_iter().try_for_each(|answer| self.history.check_answer(answer))?;
         }
         Ok(())
     }
 
-    /// A client asks for something.
-    fn want(&mut self) {
+    /// Makes a client issue a request.
+    fn issue_request(&mut self) {
         let is_write = self.prng.chance(1, 2);
         let client = &mut self.clients[usize::from(!is_write)];
         if REQUESTS_MAX <= client.len() {
             return;
         }
-        self.book.issued += u64::from(is_write);
+        self.history.issued += u64::from(is_write);
         let request = if is_write {
-            let (sequence, body) = (self.book.issued, commands(Op::Incr));
+            let (sequence, body) = (self.history.issued, commands(Op::Incr));
             Demand::Write { sequence, body, growth: 1, left: self.now }
         } else {
-            self.book.last_read += 1;
-            self.book.reads.insert(self.book.last_read, self.book.shown);
-            Demand::Read { id: self.book.last_read, body: commands(Op::Get).bytes().clone() }
+            self.history.last_read += 1;
+            self.history.reads.insert(self.history.last_read, self.history.shown);
+            Demand::Read { id: self.history.last_read, body: commands(Op::Get).bytes().clone() }
         };
         client.demand(self.now, request);
     }
 
-    /// A message arrives, or is lost, or arrives and comes again.
+    /// Delivers, drops or duplicates a random message.
     fn deliver(&mut self) {
         if self.network.is_empty() {
             return;
@@ -258,16 +263,17 @@ impl World {
                 self.clients[client].chartered(self.now, &certificate);
             }
             (None, wire::Message::Forward(message)) => {
-                self.asked(usize::from(outgoing.to.0) - 1, from, message);
+                self.receive_request(usize::from(outgoing.to.0) - 1, from, message);
             }
             (None, wire::Message::Pbft(pbft::Message::Status(pbft::Status { view, .. }))) => {
-                self.show(usize::from(outgoing.to.0) - 1, from, view);
+                self.send_certificates(usize::from(outgoing.to.0) - 1, from, view);
             }
             _ => (),
         }
     }
 
-    /// Somebody comes, goes, or both: an amendment, and what is left of the epoch before, which is empty. Nobody lies more than may.
+    /// Adds a member, removes one, or both. Logs the reconfiguration request, and fills the rest of the old
+    /// epoch with empty entries. At most `f` members are ever Byzantine.
     fn change_members(&mut self) {
         let now = self.epochs.last().expect("there is a first");
         let mut next = now.membership.clone();
@@ -303,7 +309,7 @@ impl World {
         self.epochs.push(Epoch { since, membership: next });
     }
 
-    /// The next entry of the log.
+    /// Appends an entry to the shared log.
     fn order(&mut self, kind: EntryKind, batch: wire::Batch) {
         let slot = Slot(self.log.len() as u64 + 1);
         let wire::Batch { origin, sequence, min_pending, body, .. } = batch;
@@ -321,7 +327,8 @@ impl World {
         });
     }
 
-    /// Who of an epoch's members is at its end: a quorum of them makes the next one's charter.
+    /// The members of an epoch that have applied its last slot. A quorum of them signs the next epoch's
+    /// certificate.
     fn ended(&self, epoch: usize, end: Slot) -> impl Iterator<Item = &Replica> {
         let members = self.epochs[epoch].membership.nodes();
         self.replicas
@@ -329,7 +336,7 @@ impl World {
             .filter(move |replica| members.contains(replica.id) && end <= replica.store.applied())
     }
 
-    /// How an epoch began, once a quorum of the last one's members has said so.
+    /// The certificate of an epoch, once a quorum of the previous epoch's members can sign it.
     fn certificate(&self, epoch: usize) -> Option<EpochCertificate> {
         let Epoch { since, membership } = &self.epochs[epoch];
         let strong = quorum_of(&self.epochs[epoch - 1].membership).strong();
@@ -341,8 +348,9 @@ impl World {
         (certificate.signatures.len() == strong).then_some(certificate)
     }
 
-    /// A replica that has come to later epochs shows how they began.
-    fn show(&mut self, at: usize, client: NodeId, view: View) {
+    /// Makes a replica send a client the certificates of the epochs after `view` that the replica has
+    /// reached.
+    fn send_certificates(&mut self, at: usize, client: NodeId, view: View) {
         let applied = self.replicas[at].store.applied();
         let later = (1..self.epochs.len()).filter(|epoch| view.epoch() < *epoch as u64);
         let come_to = later.filter(|epoch| self.epochs[*epoch].since <= applied);
@@ -355,7 +363,8 @@ impl World {
         }
     }
 
-    /// Whether a replica may apply what comes next: beyond an epoch's end only a member of the next, or one to come, and by its charter.
+    /// Whether a replica may apply its next entry. At an epoch's end, only a current or future member may
+    /// continue, and only once the next epoch's certificate exists.
     fn may_apply(&self, at: usize) -> bool {
         let (id, applied) = (self.replicas[at].id, self.replicas[at].store.applied());
         let begins = (1..self.epochs.len()).find(|epoch| self.epochs[*epoch].since == applied);
@@ -364,8 +373,9 @@ impl World {
         })
     }
 
-    /// A replica hears a client. What is to be ordered is ordered, again if it is heard again: the stores know what has taken effect.
-    fn asked(&mut self, at: usize, client: NodeId, message: Message) {
+    /// Delivers a client's message to a replica. A batch is logged each time that it arrives, and the stores
+    /// filter the duplicates.
+    fn receive_request(&mut self, at: usize, client: NodeId, message: Message) {
         let replica = &mut self.replicas[at];
         replica.reply_sender.heed(replica.store.sessions().members());
         match message {
@@ -391,7 +401,7 @@ impl World {
         self.say(at);
     }
 
-    /// A replica applies the next of what is decided; slow ones rarely do.
+    /// Makes a random replica apply its next entry. Slow replicas usually skip their turn.
     fn apply(&mut self) {
         let at = self.prng.below(self.replicas.len() as u64) as usize;
         let may_apply = self.may_apply(at);
@@ -408,7 +418,8 @@ impl World {
         self.say(at);
     }
 
-    /// What a replica says to clients. All liars tell one lie: the number as it was long ago.
+    /// Sends a replica's replies to the clients. All Byzantine replicas send the same false reply: an old
+    /// value of the counter.
     fn say(&mut self, at: usize) {
         let replica = &mut self.replicas[at];
         replica.reply_sender.say();
@@ -416,7 +427,7 @@ impl World {
             if replica.is_byzantine
                 && let wire::Message::Forward(Message::Replied(reply)) = &mut outgoing.message
             {
-                *reply = falsify(reply, self.book.shown);
+                *reply = falsify(reply, self.history.shown);
             }
             self.network.push((replica.id, outgoing));
         }
@@ -431,8 +442,8 @@ fn falsify(reply: &Reply, shown: u64) -> Reply {
     Reply { digest: body.digest(), body, ..*reply }
 }
 
-impl Book {
-    fn hear(&mut self, answer: Answer) -> Result<(), String> {
+impl History {
+    fn check_answer(&mut self, answer: Answer) -> Result<(), String> {
         match answer {
             Answer::Write { sequence, replies, .. } => {
                 let count = number(&replies).ok_or("an increment was answered with no number")?;
@@ -457,7 +468,7 @@ impl Book {
                 self.shown = self.shown.max(count);
                 self.summary.read += 1;
             }
-            // The outcome is unknown, and that is all that is said.
+            // An unknown outcome promises nothing, so there is nothing to check.
             _ => (),
         }
         Ok(())
@@ -469,7 +480,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_are_right_among_liars_laggards_and_lost_messages() {
+    fn clients_are_correct_despite_byzantine_and_slow_replicas_and_lost_messages() {
         for fast_reads in [false, true] {
             let mut all = RunSummary::default();
             for seed in 1..=80 {

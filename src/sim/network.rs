@@ -1,4 +1,5 @@
-//! Which links are cut, how full they are, and whether they keep an order. What becomes of a single message is drawn where it is sent.
+//! The links of the simulated network: which are cut, how many messages each holds, and whether they keep the
+//! order. The sender draws the delay or loss of each single message.
 
 use quorate_core::base::{Instant, Prng};
 
@@ -6,29 +7,28 @@ use quorate_core::base::{Instant, Prng};
 #[derive(Clone, Copy, Debug, Default)]
 struct Link {
     is_cut: bool,
-    /// Messages that were sent and have not been taken in.
+    /// The number of messages in flight.
     holds: usize,
-    /// When the last of them arrives.
+    /// The arrival time of the last message sent.
     last: Instant,
 }
 
-/// The ways in which a network breaks.
+/// The kinds of network split.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Break {
-    /// Two sides hear nothing of each other.
+    /// Two sides cannot reach each other.
     Split,
-    /// One node is alone.
+    /// One node is isolated.
     Alone,
-    /// Two sides hear nothing of each other, but one node hears both.
+    /// Two sides cannot reach each other, but one node reaches both.
     Bridge,
-    /// Each node hears its two neighbours only.
+    /// Each node reaches only its two neighbours.
     Ring,
     /// Individual directions of links are cut.
     Directions,
 }
 
 impl Break {
-    /// Every kind of network partition.
     pub const ALL: [Break; 5] = [Break::Split, Break::Alone, Break::Bridge, Break::Ring, Break::Directions];
 }
 
@@ -49,16 +49,17 @@ impl Network {
     pub fn is_up(&self, from: usize, to: usize) -> bool {
         !self.links[from * self.nodes + to].is_cut
     }
-    /// Whether anything is cut.
+    /// Whether any link is cut.
     pub fn is_broken(&self) -> bool {
         self.links.iter().any(|link| link.is_cut)
     }
-    /// Messages on their way over a link.
+    /// The number of messages in flight on a link.
     pub fn holds(&self, from: usize, to: usize) -> usize {
         self.links[from * self.nodes + to].holds
     }
 
-    /// A message sets out and will arrive at `at`; in a network that keeps the order, not before those that were sent earlier.
+    /// Records a sent message, and returns its arrival time. That is `at`, but with `keeps_order` not before
+    /// the earlier messages.
     pub fn send(&mut self, from: usize, to: usize, at: Instant, keeps_order: bool) -> Instant {
         let link = &mut self.links[from * self.nodes + to];
         link.holds += 1;
@@ -66,19 +67,19 @@ impl Network {
         link.last = at;
         at
     }
-    /// A message has been taken in, or died with its receiver.
+    /// Records that a message was received, or was lost with its receiver.
     pub fn arrive(&mut self, from: usize, to: usize) {
         self.links[from * self.nodes + to].holds -= 1;
     }
 
-    /// All links are up again. Gives back the pairs between which something was lost.
+    /// Restores all links. Returns the pairs of nodes whose link was cut in either direction.
     pub fn heal(&mut self) -> Vec<(usize, usize)> {
         let pairs = (0..self.nodes).flat_map(|a| (0..a).map(move |b| (a, b)));
         let lost = pairs.filter(|(a, b)| !self.is_up(*a, *b) || !self.is_up(*b, *a)).collect();
         self.cut(|_, _| false);
         lost
     }
-    /// Two sides, as bits by node, hear nothing of each other.
+    /// Cuts all links between the nodes in the bit mask `side` and the others, and restores the rest.
     pub fn split(&mut self, side: u64) {
         self.cut(|from, to| side >> from & 1 != side >> to & 1);
     }
@@ -87,7 +88,7 @@ impl Network {
         self.links[a * self.nodes + b].is_cut = true;
         self.links[b * self.nodes + a].is_cut = true;
     }
-    /// Breaks in one of the ways.
+    /// Replaces the current cuts with a random split of this kind.
     pub fn break_as(&mut self, way: Break, prng: &mut Prng) {
         let nodes = self.nodes as u64;
         match way {

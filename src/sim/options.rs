@@ -1,4 +1,4 @@
-//! What a run is asked to be, beside its seed: how long, of what, with which faults. Whatever is not said, the seed decides.
+//! The options of a simulated run: its length, its protocol and its faults. The seed decides everything else.
 
 use quorate_consensus::{Capabilities, ProtocolKind};
 use quorate_core::base::canary::Canary;
@@ -7,7 +7,7 @@ use std::fmt;
 /// Makes the enum and its names from one list.
 macro_rules! faults {
     ($($(#[doc = $text:literal])+ $variant:ident = $name:literal;)+) => {
-        /// Something that goes wrong. A seed draws which of those that are allowed happen, and how often.
+        /// A kind of fault. The seed decides which of the allowed faults occur, and how often.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
         pub enum Fault { $($(#[doc = $text])+ $variant),+ }
 
@@ -18,7 +18,8 @@ macro_rules! faults {
             pub fn name(self) -> &'static str {
                 match self { $(Fault::$variant => $name),+ }
             }
-            /// Whether it happens at this level. At level 1 disks and bytes are models; at level 2 links are streams that lose and reorder nothing.
+            /// Whether the fault can occur at this simulator level. At level 1, disks and encodings are
+            /// models. At level 2, links are streams that lose and reorder nothing.
             pub fn happens_at(self, level: SimLevel) -> bool {
                 use Fault::*;
                 match level {
@@ -28,7 +29,7 @@ macro_rules! faults {
                     }
                 }
             }
-            /// What goes wrong, in a sentence.
+            /// A one-sentence description, which is the variant's doc comment.
             pub fn description(self) -> &'static str {
                 match self { $(Fault::$variant => concat!($($text),+).trim_ascii()),+ }
             }
@@ -39,21 +40,22 @@ macro_rules! faults {
 faults! {
     /// A message is lost.
     Drop = "drop";
-    /// A message comes twice.
+    /// A message is delivered twice.
     Duplicate = "duplicate";
     /// A message overtakes an earlier one of the same link.
     Reorder = "reorder";
-    /// A message is late by far.
+    /// A message is delayed for a long time.
     Delay = "delay";
-    /// Someone who sees all messages holds back those of a new leader.
+    /// An adversary that sees all messages delays those of a new leader.
     Hunt = "hunt";
-    /// Links are cut: in two sides, around one node, to a bridge, to a ring, in single directions.
+    /// Links are cut: between two sides, around one node, leaving a bridge node or a ring, or in single
+    /// directions.
     Split = "partition";
-    /// A cut comes and goes many times a second.
+    /// Links are cut and restored many times a second.
     Flap = "flap";
-    /// A link holds only so many messages; what comes on top is lost, and the sender hears of it.
+    /// A link has a limited capacity. Further messages are lost, and the sender is notified.
     Queue = "queue";
-    /// A link comes up anew, and both ends hear that something may be lost.
+    /// A link reconnects, and both ends are notified that messages may be lost.
     Relink = "relink";
     /// A clock runs slower or faster than the others.
     Drift = "drift";
@@ -63,17 +65,18 @@ faults! {
     Crash = "crash";
     /// All nodes lose power at once.
     Blackout = "blackout";
-    /// A node that has come back loses power again at once, some times in a row.
+    /// A restarted node loses power again at once, several times in a row.
     Storm = "storm";
-    /// A node stands still for a while.
+    /// A node is paused for a while.
     Pause = "pause";
-    /// A node is told to go down in order.
+    /// A node shuts down gracefully.
     Drain = "drain";
-    /// As many nodes lie as the protocol endures. Byzantine protocols only.
+    /// As many nodes are Byzantine as the protocol tolerates. Byzantine-tolerant protocols only.
     Byzantine = "liars";
-    /// The operator changes members and keys. Byzantine protocols at level 1 only, and the others only with `Options::members`.
+    /// The operator changes members and keys. Byzantine-tolerant protocols at level 1 only, and the others
+    /// only with `Options::members`.
     Reconfigure = "reconfigure";
-    /// A client vouches for its batches by tags that hold for some nodes only. PBFT at level 1 only.
+    /// A client authenticates its batches with MACs that are valid for only some nodes. PBFT at level 1 only.
     BigMac = "big-mac";
     /// A write fails once. Level 2, like all that follow: at level 1 disks are models.
     WriteError = "write-error";
@@ -87,9 +90,9 @@ faults! {
     BadSector = "bad-sector";
     /// A write lands in another place of its file.
     Misdirect = "misdirect";
-    /// Someone on the way changes what travels between nodes: flips a bit, loses bytes, repeats some.
+    /// An attacker modifies the traffic between nodes: flips a bit, drops bytes or repeats some.
     Tamper = "tamper";
-    /// Someone on the way repeats a whole frame between nodes, of this connection or of an earlier one.
+    /// An attacker replays a whole frame between nodes, from this connection or an earlier one.
     Replay = "replay";
     /// A read or write of a file moves fewer bytes at once than it was asked to.
     ShortTransfer = "short-transfer";
@@ -102,12 +105,11 @@ faults! {
 pub struct Faults(u64);
 
 impl Faults {
-    /// Nothing goes wrong.
+    /// No fault is allowed.
     pub const NONE: Faults = Faults(0);
-    /// Everything may go wrong.
+    /// Every fault is allowed.
     pub const ALL: Faults = Faults(u64::MAX >> (64 - Fault::ALL.len()));
 
-    /// Whether this may go wrong.
     pub(crate) fn has(self, fault: Fault) -> bool {
         self.0 >> fault as u32 & 1 == 1
     }
@@ -121,16 +123,16 @@ impl Faults {
     pub fn without(self, fault: Fault) -> Faults {
         Faults(self.0 & !(1 << fault as u32))
     }
-    /// Those of them that happen at `level`.
+    /// The subset that can occur at the simulator level `level`.
     #[must_use]
     pub(crate) fn at(self, level: SimLevel) -> Faults {
         self.iter().filter(|fault| !fault.happens_at(level)).fold(self, Faults::without)
     }
-    /// Those in the set, in the order of the list.
+    /// The faults in the set, in the order of their declaration.
     pub fn iter(self) -> impl Iterator<Item = Fault> {
         Fault::ALL.iter().copied().filter(move |fault| self.has(*fault))
     }
-    /// `all`, `none`, or names with commas between them.
+    /// Parses `all`, `none`, or a comma-separated list of names.
     pub fn parse(text: &str) -> Result<Faults, UnknownFault> {
         match text {
             "all" => Ok(Faults::ALL),
@@ -197,20 +199,21 @@ pub enum SimLevel {
     Two,
 }
 
-/// What a run is asked to be.
+/// The options of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Options {
     /// The consensus protocol that the simulated nodes run.
     pub protocol: ProtocolName,
     /// How much of a node is real.
     pub level: SimLevel,
-    /// How many events happen under faults, before everything is healed.
+    /// The number of events with faults, before everything is healed.
     pub events: u64,
     /// The kinds of fault that may be injected.
     pub faults: Faults,
-    /// How many nodes; `None`: the seed decides.
+    /// The number of nodes. With `None`, the seed decides.
     pub nodes: Option<usize>,
-    /// Seeds are numbers of stories of twins instead ([`crate::twins`]); of the rest only `nodes` and `canary` count.
+    /// Treats seeds as the numbers of Twins scenarios ([`crate::twins`]). Of the other options, only `nodes`
+    /// and `canary` then apply.
     pub twins: bool,
     /// The nodes host several groups of mixed protocols on several shards, and `protocol` is that of group 1.
     pub groups: bool,
@@ -218,7 +221,7 @@ pub struct Options {
     pub switches: bool,
     /// Group 1, which is crash-tolerant, changes its members. It has spare nodes besides `nodes`: three at level 1, and up to four at level 2.
     pub members: bool,
-    /// A bug that is put in on purpose. Only builds with the feature `canaries` can.
+    /// A bug that is injected on purpose. Needs a build with the feature `canaries`.
     pub canary: Option<Canary>,
 }
 
@@ -261,10 +264,10 @@ impl SimLevel {
 }
 
 impl Options {
-    /// Most nodes of a simulated cluster.
+    /// The most nodes of a simulated cluster.
     pub const NODES_MAX: usize = 31;
 
-    /// Everything may go wrong, for so many events.
+    /// The default options for a run of `events` events, with every fault allowed.
     pub fn of(events: u64) -> Options {
         Options {
             protocol: ProtocolName::Raft,

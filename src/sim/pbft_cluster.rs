@@ -1,6 +1,9 @@
-//! PBFT replicas around a table: the real cores with a disk, a machine and nothing between them but letters. There is no network, no
-//! clock that runs and no chance: whoever sits the replicas down says which letter comes next and when time passes. Cheap enough for
-//! a hundred thousand short stories ([`super::twins`]), small enough for a model checker, plain enough for directed tests.
+//! A minimal PBFT cluster for tests: the real protocol cores, each with a model disk and state machine, and a
+//! message queue between them.
+//!
+//! There is no network, no running clock and no randomness. The caller decides which message is delivered
+//! next, and when time passes. The cluster is cheap enough for a hundred thousand short scenarios
+//! ([`super::twins`]), small enough for a model checker, and simple enough for directed tests.
 
 use super::host::keys;
 use super::machine::Machine;
@@ -16,52 +19,47 @@ use quorate_core::wire::pbft::{Message, Note, Vote};
 use quorate_core::wire::{Batch, Entry, Message as Any, Record};
 use std::collections::VecDeque;
 
-/// Of what correct replicas have executed.
+/// The property that correct replicas execute the same entries.
 const AGREEMENT: &str = "agreement";
-/// Snapshots that a seat keeps.
+/// The number of snapshots that a replica keeps.
 const SNAPSHOTS_MAX: usize = 2;
 
-/// A letter between two replicas.
+/// A message with its sender and receiver.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Envelope {
-    /// The sending replica.
     pub from: NodeId,
-    /// The receiving replica.
     pub to: NodeId,
-    /// The message itself.
     pub message: Message,
 }
 
-/// A replica with what it needs.
+/// A PBFT core with its disk, state machine and outgoing messages.
 #[derive(Clone)]
 pub struct SimReplica {
-    /// The replica's protocol core.
     pub core: Pbft,
-    /// What it has executed, from the first slot that it did itself.
+    /// The entries that the replica has executed itself, as opposed to getting them in a snapshot.
     pub history: Vec<Entry>,
     /// The protocol violations that the replica has reported.
     pub faults: Vec<Fault>,
-    /// What it wants to send.
+    /// The messages that the replica has sent, and that are not collected yet.
     pub mail: Vec<Envelope>,
-    /// The replica's state machine.
     pub machine: Machine,
     setup: Setup,
     out: Outbox,
     disk: Vec<Record>,
     snapshots: VecDeque<(Slot, Stamp, Bytes)>,
-    /// Messages that wait for their records.
+    /// Messages that wait until their log records are durable.
     held: Vec<(Ticket, Target, Message)>,
-    /// Records that are not durable yet, when writes wait to be finished.
+    /// Records that are not durable yet. See `writes_wait`.
     writes: Vec<Record>,
-    /// Writes wait until `finish_writes`.
+    /// Whether writes become durable only at `finish_writes`.
     pub writes_wait: bool,
-    /// Snapshots are in the making and never whole, as long as this is so.
+    /// While this is set, no snapshot completes.
     pub snapshots_wait: bool,
-    /// The size that it reports of each snapshot.
+    /// The size that the replica reports for each snapshot.
     pub state_bytes: u64,
 }
 
-/// What a replica of `nodes` is made of.
+/// The setup of the replica `me` in a group of `nodes` replicas.
 pub fn setup(me: NodeId, nodes: usize, boot: u64, options: &Options) -> Setup {
     let members: NodeSet = (1..=nodes as u8).map(NodeId).collect();
     let (options, keys) = (options.clone(), keys(me, nodes));
@@ -92,7 +90,6 @@ impl SimReplica {
         }
     }
 
-    /// Returns the replica's id.
     pub fn id(&self) -> NodeId {
         self.setup.me
     }
@@ -114,7 +111,7 @@ impl SimReplica {
         self.disk.iter().map(value).sum()
     }
 
-    /// The node loses power, with all that it has not finished writing, and starts again.
+    /// Crashes and restarts the replica. Its unfinished writes are lost.
     pub fn restart(&mut self, now: Instant) {
         self.setup.boot += 1;
         let newest = self.snapshots.back().cloned();
@@ -134,7 +131,7 @@ impl SimReplica {
         self.settle(now);
     }
 
-    /// Drops what the newest floor has made superfluous.
+    /// Drops the records that the newest compaction record has made obsolete.
     fn compact(&mut self) {
         let compacted = self.disk.iter().rev().find_map(|record| match record {
             Record::Compaction { slot, .. } => Some(*slot),
@@ -147,12 +144,12 @@ impl SimReplica {
         });
     }
 
-    /// A letter comes.
+    /// Delivers a message.
     pub fn hear(&mut self, now: Instant, from: NodeId, message: Message) {
         self.step(now, Input::Receive { from, message });
     }
 
-    /// Somebody's words reach the replica, all in one burst.
+    /// Delivers several messages in one turn.
     pub fn hear_at_once(&mut self, now: Instant, envelopes: Vec<Envelope>) {
         for Envelope { from, message, .. } in envelopes {
             self.core.step(now, Input::Receive { from, message }, &mut self.out);
@@ -160,24 +157,24 @@ impl SimReplica {
         self.settle(now);
     }
 
-    /// Tells the replica one fact and ends the burst.
+    /// Gives the core one input, and ends the turn.
     pub fn step(&mut self, now: Instant, input: Input<Message>) {
         self.core.step(now, input, &mut self.out);
         self.settle(now);
     }
 
-    /// Whatever is due now happens.
+    /// Fires the core's timeout, if it is due.
     pub fn tick(&mut self, now: Instant) {
         if self.core.deadline().is_some_and(|at| at <= now) {
             self.step(now, Input::Timeout);
         }
     }
 
-    /// All writes under way are durable.
+    /// Makes all pending writes durable.
     pub fn finish_writes(&mut self, now: Instant) {
         self.finish_first_writes(now, self.writes.len());
     }
-    /// The oldest `count` of them are.
+    /// Makes the oldest `count` pending writes durable.
     pub fn finish_first_writes(&mut self, now: Instant, count: usize) {
         self.disk.extend(self.writes.drain(..count));
         let ticket = self.durable();
@@ -193,7 +190,7 @@ impl SimReplica {
     pub fn batch(&self, sequence: u64, text: &[u8]) -> Batch {
         let origin = Origin { node: self.id(), lane: 0, boot: 1 };
         let body = Body::new(Bytes::copy_from_slice(text));
-        // Whatever came before it is settled or given up.
+        // All earlier batches count as settled or abandoned.
         let mut batch = Batch { origin, sequence, min_pending: sequence, body, ..Batch::default() };
         self.core.sign_batch(&mut batch);
         batch
@@ -210,7 +207,7 @@ impl SimReplica {
         }
     }
 
-    /// Does what the core asks for. Whether that told it something.
+    /// Carries out the requests in the core's outbox. Returns whether that has given the core new input.
     fn drain(&mut self, now: Instant) -> bool {
         self.faults.append(&mut self.out.faults);
         self.out.refuse.clear();
@@ -255,7 +252,7 @@ impl SimReplica {
         let commits = std::mem::take(&mut self.out.commits);
         let mut digests = std::mem::take(&mut self.out.digests).into_iter().peekable();
         let again = digests.peek().is_some();
-        // What is asked after a slot is answered before the next is executed.
+        // A request for the digest at a slot is answered before the next slot is executed.
         let mut states: Vec<(Slot, Digest)> = Vec::new();
         let mut answer = |replica: &mut SimReplica, upto: Slot| {
             while let Some(asked) = digests.next_if(|asked| asked.slot <= upto) {
@@ -294,7 +291,8 @@ impl SimReplica {
         }
     }
 
-    /// Nobody is given a whole state here: what replicas hold in memory reaches back to the beginning.
+    /// Answers every disk read with `Gone`, and ignores received snapshots. This cluster needs no state
+    /// transfer, because the replicas keep all entries in memory.
     fn transfer(&mut self, now: Instant) -> bool {
         let ships = std::mem::take(&mut self.out.ships);
         let again = !ships.is_empty();
@@ -307,21 +305,21 @@ impl SimReplica {
     }
 }
 
-/// Most letters that are read before everything must be quiet.
+/// The most messages that one run may deliver. More indicate an endless loop.
 const MESSAGES_MAX: usize = 200_000;
 
-/// Replicas and the letters between them, in the order of their writing.
+/// A cluster of replicas, and the messages in flight between them, in the order of sending.
 #[derive(Clone)]
 pub struct Table {
     /// The replicas. Several may have one id.
     pub replicas: Vec<SimReplica>,
-    /// The time, everywhere.
+    /// The time of all replicas.
     pub now: Instant,
     post: VecDeque<(usize, Envelope)>,
 }
 
 impl Table {
-    /// One replica for each of these ids, of a group of `nodes`.
+    /// Creates one replica for each of these ids, in a group of `nodes` replicas.
     pub(crate) fn new(ids: &[NodeId], nodes: usize, options: &Options) -> Table {
         let now = Instant(1_000_000);
         let replicas = ids.iter().map(|id| SimReplica::new(setup(*id, nodes, 1, options), now)).collect();
@@ -333,7 +331,7 @@ impl Table {
         Table::new(&(1..=nodes as u8).map(NodeId).collect::<Vec<_>>(), nodes, options)
     }
 
-    /// A replica sits down that comes to a group with these members above that state.
+    /// Adds a replica that joins the group with the membership `of`, starting from the checkpoint `base`.
     pub fn join(&mut self, me: NodeId, nodes: usize, options: &Options, (base, of): (Vote, &Membership)) {
         let mut setup = setup(me, nodes, 1, options);
         setup.start_epoch = StartEpoch { epoch: of.epoch, base };
@@ -343,7 +341,7 @@ impl Table {
         self.replicas.push(SimReplica::new(setup, self.now));
     }
 
-    /// Somebody wants this batch ordered, and tells these replicas.
+    /// Submits a batch to the replicas with these indexes.
     pub fn ask(&mut self, batch: &Batch, replicas: impl IntoIterator<Item = usize>) {
         let now = self.now;
         for at in replicas {
@@ -352,8 +350,8 @@ impl Table {
         }
     }
 
-    /// Reads letters until nobody writes any more. `may` says whether a letter of the seat comes to the other; `read` sees it first,
-    /// and gives back what arrives in its stead.
+    /// Delivers messages until none is left. `may` says whether the replica at one index reaches the replica
+    /// at another. `read` sees each message first, and returns the message to deliver instead, if any.
     pub fn run_with(
         &mut self,
         may: impl Fn(usize, usize) -> bool,
@@ -373,12 +371,12 @@ impl Table {
         panic!("a storm of letters");
     }
 
-    /// The same, with nobody who reads others' letters.
+    /// Like `run_with`, without intercepting messages.
     pub fn run(&mut self, may: impl Fn(usize, usize) -> bool) {
         self.run_with(may, |_, envelope| Some(envelope));
     }
 
-    /// Time passes until the next deadline of anybody, at least a moment.
+    /// Advances the time to the next deadline of any replica, by at least 1 µs, and fires the due timeouts.
     pub fn pass(&mut self) {
         let next = self.replicas.iter().filter_map(|replica| replica.core.deadline()).min();
         self.now = next.unwrap_or(self.now).max(Instant(self.now.0 + 1_000));
@@ -386,7 +384,7 @@ impl Table {
         self.replicas.iter_mut().for_each(|replica| replica.tick(now));
     }
 
-    /// Lets so much time pass, with letters read as they are written.
+    /// Advances the time by at least `time`, and delivers messages as soon as they are sent.
     pub fn pass_for(&mut self, time: std::time::Duration, may: impl Fn(usize, usize) -> bool) {
         let end = self.now.after(time);
         while self.now < end {
@@ -395,7 +393,7 @@ impl Table {
         }
     }
 
-    /// Drops what is on its way.
+    /// Drops all messages in flight.
     pub fn burn(&mut self) {
         self.collect();
         self.post.clear();
@@ -407,7 +405,7 @@ impl Table {
         }
     }
 
-    /// Panics unless these replicas have executed the same, as far as they have come.
+    /// Panics unless these replicas agree on every slot that they have executed.
     pub fn agree(&self, replicas: impl IntoIterator<Item = usize>) {
         let mut known: SortedMap<Slot, &Entry> = SortedMap::new();
         let mut states: SortedMap<Slot, u64> = SortedMap::new();
@@ -450,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn two_values_at_a_slot_and_two_states_are_told() {
+    fn two_values_or_two_states_at_a_slot_are_violations() {
         let value = |text: &'static [u8]| Entry {
             slot: Slot(1),
             body: Body::new(Bytes::from_static(text)),

@@ -1,4 +1,4 @@
-//! What happens in a few words, one line each: scenario files and traces of runs read alike.
+//! Formats messages, records and answers as single lines, for scenario files and for the traces of runs.
 
 mod honeybadger;
 mod paxos;
@@ -13,7 +13,6 @@ use quorate_core::wire::pbft::{
 use quorate_core::wire::raft::{AppendOutcome, Message as Raft};
 use quorate_core::wire::{Entry, Message, Record};
 
-/// A role in a word.
 pub fn role_name(role: Role) -> &'static str {
     match role {
         Role::Follower => "follower",
@@ -23,7 +22,8 @@ pub fn role_name(role: Role) -> &'static str {
     }
 }
 
-/// An entry as its term and its commands, or what stands for them where they are not text.
+/// Formats an entry as its term and its commands. If the commands are not text, shows their origin and
+/// sequence number instead.
 pub fn entry_text(entry: &Entry) -> String {
     let Entry { term, origin, sequence, .. } = entry;
     match std::str::from_utf8(entry.body.bytes()) {
@@ -32,7 +32,7 @@ pub fn entry_text(entry: &Entry) -> String {
     }
 }
 
-/// A message in a few words, its kind first.
+/// Formats a message, beginning with its kind.
 pub fn brief(message: &Message) -> String {
     match message {
         Message::Forward(Forward::Compare { body }) => format!("comparison of {} B", body.len()),
@@ -218,7 +218,7 @@ fn note_text(note: &Note) -> String {
     }
 }
 
-/// A record in a few words.
+/// Formats a log record.
 pub fn record_text(record: &Record) -> String {
     match record {
         Record::Catalog { .. } => "catalog".into(),
@@ -238,7 +238,7 @@ pub fn record_text(record: &Record) -> String {
     }
 }
 
-/// What a client is told, in a few words.
+/// Formats an answer to a client.
 pub fn answer_text(answer: &Answer) -> String {
     match answer {
         Answer::Group(group) => format!("answers of group {group}"),

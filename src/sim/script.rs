@@ -1,25 +1,26 @@
-//! The scenario language: a story of a cluster, one command a line, everything explicit. What happens is written, indented, below
-//! the command that made it happen, so a scenario is its own transcript: [`Script::run`] gives the text as it should be.
+//! The scenario language for Raft tests: one command a line, with every step explicit. The effects of each
+//! command are written below it, indented, so a scenario is its own transcript. [`Script::run`] returns the
+//! text with the actual effects.
 //!
 //! ```text
 //! nodes N [KEY=VALUE ...]    first line; keys: append, window, cache, trailing, piece, pre_vote, check_quorum, witness_bytes,
 //!                            voters (the other nodes can join)
-//! time MS                    all clocks move, nothing else happens
-//! timeout A                  A's clock moves to its next election or heartbeat, which happens
+//! time MS                    all clocks advance, nothing else happens
+//! timeout A                  A's clock advances to its next election or heartbeat, which happens
 //! propose A TEXT             a client of A writes
 //! read A                     a client of A reads
 //! durable A                  A's writes finish
-//! deliver A B [KIND]         what A sent to B arrives (of one kind)
-//! drop A B [KIND]            ... is lost
-//! run MS                     all of the above happens by itself, as fast as it can, for so long
-//! part A B .. | C D ..       while running, messages between the sides are lost; `part` alone heals
-//! crash A, restart A         what was not durable is lost
+//! deliver A B [KIND]         the messages from A to B arrive (only those of one kind)
+//! drop A B [KIND]            the messages from A to B are lost
+//! run MS                     timeouts, writes and deliveries happen automatically for MS milliseconds
+//! part A B .. | C D ..       during `run`, messages between the sides are lost; `part` alone heals
+//! crash A, restart A         writes that were not durable are lost
 //! snapshot A                 A's store makes a snapshot, which is durable at once
-//! drain A                    A is shut down in order
-//! transfer A [B]             an operator wishes that B, or anybody, leads instead of A
-//! change A EDIT=B ...        an operator asks A for other members; edits: learner, witness, promote, remove
-//! lost A B                   the link from A to B came up anew, as A sees it
-//! log A                      prints A's place and log
+//! drain A                    A shuts down gracefully
+//! transfer A [B]             an operator asks A to hand its leadership to B, or to any node
+//! change A EDIT=B ...        an operator asks A to change the members; edits: learner, witness, promote, remove
+//! lost A B                   A is notified that its link to B has reconnected
+//! log A                      prints A's role, term and log
 //! expect A KEY VALUE ...     role, term, commit, last, leader, applied, epoch, reads (answered), writes (answered)
 //! ```
 
@@ -40,26 +41,27 @@ use quorate_replica::replica::{Effects, reads, route};
 use std::fmt::Write;
 use std::time::Duration;
 
-/// Most rounds of deliveries within one instant of `run`: more is a storm.
+/// The most rounds of deliveries within one instant of `run`. More indicate an endless exchange of messages.
 const ROUNDS_MAX: usize = 1000;
-/// Most deadlines within one `run`: more is a deadline that does not move on.
+/// The most deadlines within one `run`. More indicate a deadline that does not advance.
 const DEADLINES_MAX: usize = 20_000;
 
-/// A scenario while it is played.
+/// The state of a running scenario.
 pub struct Script {
-    /// Each node has a clock of its own, so that one node's time-out is no other's.
+    /// Each node has its own clock, so that one node can time out while the others do not.
     clocks: Vec<Instant>,
     common: Common,
     hosts: Vec<Host>,
-    /// What was sent and has not arrived, by sender and receiver.
+    /// The messages in flight, by sender and receiver.
     mail: SortedMap<(usize, usize), Vec<Message>>,
-    /// Sides between which nothing passes while running, by node.
+    /// Each node's side of the network split. During `run`, no message passes between sides.
     sides: Vec<usize>,
-    /// Numbers of each node's front, and how many of its writes and reads were answered.
+    /// For each node, the last sequence number of a write. `reads` has the last read id, and `answered` the
+    /// numbers of answered writes and reads.
     sequence: Vec<u64>,
     reads: Vec<u64>,
     answered: Vec<(u64, u64)>,
-    /// What was told last of each node.
+    /// The role and term of each node at its last check.
     reported: Vec<(Role, u64)>,
     checks: Checks,
     is_running: bool,
@@ -67,7 +69,8 @@ pub struct Script {
 }
 
 impl Script {
-    /// Plays a scenario. Gives back its text with what happens below each command; panics when an expectation or a property fails.
+    /// Runs a scenario, and returns its text with the effects below each command. Panics if an expectation or
+    /// a property fails.
     pub fn run(text: &str) -> String {
         let mut script: Option<Script> = None;
         let mut before = String::new();
@@ -111,7 +114,7 @@ impl Script {
                 _ => panic!("unknown setting {key}"),
             }
         }
-        // The routes are patient: a scenario tells a story of cores.
+        // Use very long timeouts for routing and reads, because a scenario tests only the protocol cores.
         let long_wait = Duration::from_secs(3600);
         let route = route::Options {
             write_wait: long_wait,
@@ -316,7 +319,7 @@ impl Script {
         });
     }
 
-    /// Time passes, everything arrives, every write finishes, every deadline is kept.
+    /// Advances the time, delivering every message, finishing every write and firing every deadline.
     fn run_for(&mut self, time: Duration) {
         let mut now = self.clocks.iter().max().copied().expect("there are nodes");
         let end = now.after(time);
@@ -364,13 +367,14 @@ impl Script {
         panic!("a storm of messages\n{}", self.text);
     }
 
-    /// Ends a burst and does what takes no time here: applying, fetching, keeping.
+    /// Ends a node's turn, and at once performs its effects: applying entries, reading from disk and storing
+    /// snapshots.
     fn settle(&mut self, node: usize) {
         let (now, timestamp) = (self.clocks[node], self.timestamp(node));
         let mut effects = Effects::default();
         self.hosts[node].shard.settle(now, timestamp, &mut effects);
         self.checks.check_turn(&self.hosts, node, &effects);
-        self.tell(node);
+        self.print_role_change(node);
         for Outgoing { to, message, .. } in effects.outgoing {
             self.mail.entry((node, to.0 as usize - 1)).or_default().push(message);
         }
@@ -479,7 +483,7 @@ impl Script {
         before < last
     }
 
-    fn tell(&mut self, node: usize) {
+    fn print_role_change(&mut self, node: usize) {
         let raft = self.hosts[node].raft();
         let seen = (raft.role(), raft.term().0);
         let (was, _) = std::mem::replace(&mut self.reported[node], seen);

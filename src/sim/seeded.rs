@@ -7,10 +7,11 @@ use quorate_core::base::canary::Canary;
 use quorate_core::crypto::threshold;
 use std::time::Duration;
 
-/// One run: what `seed` and `options` stand for, and nothing else.
+/// Runs one simulation, which depends only on `seed` and `options`.
 ///
 /// # Panics
-/// When a canary is asked for in a build without the feature `canaries`.
+///
+/// If a canary (an injected bug) is requested in a build without the feature `canaries`.
 pub fn run(seed: u64, options: &Options) -> Result<Outcome, Violation> {
     catch(seed, options, || match options.level {
         SimLevel::One if options.twins => run_twins(seed, options),
@@ -24,7 +25,7 @@ pub(crate) fn uses_real_pairings(seed: u64) -> bool {
     seed % 500 == 499
 }
 
-/// The scenario of this number.
+/// Runs the Twins scenario with this number.
 fn run_twins(number: u64, options: &Options) -> Outcome {
     let outcome = twins::Scenario::numbered(number, options.nodes.unwrap_or(twins::NODES)).run();
     Outcome {
@@ -35,11 +36,11 @@ fn run_twins(number: u64, options: &Options) -> Outcome {
     }
 }
 
-/// A run of level 2.
+/// Runs a seed at simulator level 2.
 fn whole_nodes(seed: u64, options: &Options) -> Outcome {
     outcome_of(&full::World::run_swarm(seed, full::Swarm::of(seed, options), options.events))
 }
-/// What only level 2 counts is left out.
+/// Converts a level-2 outcome, without the counts that only level 2 has.
 fn outcome_of(came_to: &full::Outcome) -> Outcome {
     Outcome {
         transcript: came_to.transcript,
@@ -54,7 +55,7 @@ fn outcome_of(came_to: &full::Outcome) -> Outcome {
     }
 }
 
-/// The same run; `line` is called with each input and each effect.
+/// Like `run`, and calls `line` with each input and each effect.
 pub fn run_traced(
     seed: u64,
     options: &Options,

@@ -1,4 +1,5 @@
-//! Four nodes and a native client that asks their stores beside the log.
+//! Tests the fast reads of a native client, which query the stores of four nodes without going through the
+//! log.
 
 use crate::ProtocolName;
 use crate::host::{Common, Host};
@@ -16,7 +17,7 @@ struct Group {
     common: Common,
     now: Instant,
     hosts: Vec<Host>,
-    /// From whom, and to which node.
+    /// The messages in flight, each with its sender and the index of its receiver.
     mail: VecDeque<(NodeId, usize, Message)>,
 }
 
@@ -34,7 +35,7 @@ impl Group {
         Group { common, now: Instant::ZERO, hosts, mail: VecDeque::new() }
     }
 
-    /// Ends a node's burst. What it writes is durable at once.
+    /// Ends a node's turn. Its writes are durable at once.
     fn settle(&mut self, at: usize) {
         let (now, host) = (self.now, &mut self.hosts[at]);
         loop {
@@ -56,7 +57,7 @@ impl Group {
         self.settle(at);
     }
 
-    /// These nodes hear each other until all is said.
+    /// Delivers the messages between these nodes until none is left.
     fn talk(&mut self, nodes: &[usize]) {
         while let Some((from, to, message)) = self.mail.pop_front() {
             if nodes.contains(&to) {
@@ -65,14 +66,14 @@ impl Group {
         }
     }
 
-    /// Some time passes for these nodes.
+    /// Advances the time for these nodes.
     fn pass(&mut self, nodes: &[usize]) {
         self.now = self.now.after(Duration::from_millis(5));
         nodes.iter().for_each(|at| self.settle(*at));
         self.talk(nodes);
     }
 
-    /// The client asks these stores. Up to which slot each had applied everything when it was asked, of those that answer.
+    /// Sends a fast read to these nodes. Returns the applied slot of each node that answers.
     fn ask(&mut self, nodes: &[usize]) -> Vec<Slot> {
         let mut shown = Vec::new();
         for &at in nodes {
@@ -90,8 +91,9 @@ impl Group {
     }
 }
 
-/// A write is executed by a quorum, so its client knows. Then all lose power before anybody has written that it is decided, and the one that
-/// has never heard of it comes back with two others. What these show at once, and what they show later.
+/// A quorum executes a write, so it is acknowledged. Then all nodes lose power before any has logged that the
+/// write is committed. The node that never saw the write restarts with two others. Returns the slots that
+/// their reads show at once, and those that they show later.
 fn shown_after_a_power_cut() -> [Vec<Slot>; 2] {
     let (mut group, quorum, others) = (Group::new(), [0, 1, 2], [1, 2, 3]);
     let body = Body::new(bytes::Bytes::from_static(b"x"));
@@ -114,7 +116,7 @@ fn shown_after_a_power_cut() -> [Vec<Slot>; 2] {
 }
 
 #[test]
-fn who_comes_back_shows_no_client_less_than_it_has_shown_before() {
+fn a_restarted_replica_serves_no_older_state_than_before() {
     let [at_once, later] = shown_after_a_power_cut();
     assert_eq!(at_once, []);
     assert!(later.iter().all(|slot| Slot(1) <= *slot), "{later:?}");

@@ -1,13 +1,14 @@
-//! A failing run made smaller: the same seed violates the same property with fewer events, fewer faults, fewer nodes (delta debugging,
-//! Zeller and Hildebrandt 2002, over the three things that a command line can say).
+//! Shrinks a failing run: looks for fewer events, faults and nodes with which the same seed violates the same
+//! property. This is delta debugging (Zeller and Hildebrandt 2002) over the three options that a command line
+//! can set.
 
 use super::options::Options;
 use super::sweep::{Finding, Run};
 
-/// Runs that are tried at most.
+/// The most runs that are tried.
 pub const TRIES_MAX: usize = 400;
 
-/// Looks for the smallest run that still fails. `tried` is told after each try how small the run is by now.
+/// Looks for the smallest run that still fails. Calls `tried` with the smallest so far after each attempt.
 pub fn shrink(finding: &Finding, run: Run<'_>, mut tried: impl FnMut(&Finding)) -> Finding {
     let mut search = Search { best: finding.clone(), left: TRIES_MAX, run, tried: &mut tried };
     search.cut_events();
@@ -30,7 +31,7 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Whether the run of `options` violates the same property; then it is the best so far.
+    /// Whether a run with `options` violates the same property. If so, it becomes the best so far.
     fn fails(&mut self, options: Options) -> bool {
         if self.left == 0 {
             return false;
@@ -40,7 +41,7 @@ impl Search<'_> {
         let same = found.filter(|violation| violation.property == self.best.violation.property);
         let fails = same.is_some();
         if let Some(violation) = same {
-            // What comes after the violation does not matter.
+            // The events after the violation do not matter.
             let options = Options { events: options.events.min(violation.events), ..options };
             self.best = Finding { seed: self.best.seed, options, violation };
         }
@@ -48,7 +49,8 @@ impl Search<'_> {
         fails
     }
 
-    /// Fewer events under faults. A run that fails while it is healed may need only the first of them.
+    /// Reduces the number of events with faults. A run that fails during healing may need only the first of
+    /// them.
     fn cut_events(&mut self) {
         let events = self.best.options.events.min(self.best.violation.events);
         if events < self.best.options.events && !self.fails(Options { events, ..self.best.options }) {

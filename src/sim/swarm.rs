@@ -1,5 +1,5 @@
-//! Which faults and limits a seed stands for. Drawn, not fixed: a bug that one mixture hides another shows (Groce et al. 2012, "Swarm
-//! testing"), and some show only when limits are tiny.
+//! Draws the fault rates and limits of a run from its seed. They vary because one mixture can hide a bug that
+//! another shows (Groce et al. 2012, "Swarm testing"), and some bugs show only with tiny limits.
 
 use super::host::Common;
 use super::options::{Fault, Options, ProtocolName};
@@ -8,22 +8,22 @@ use quorate_core::base::Prng;
 use quorate_replica::replica::{group, reads, route};
 use std::time::Duration;
 
-/// Chances are per 100,000 events unless said otherwise.
+/// The fault rates and limits of one run. Chances are per 100,000 events unless stated otherwise.
 #[derive(Clone, Debug)]
 pub struct Swarm {
-    /// What the nodes have in common.
+    /// The settings that all nodes share.
     pub common: Common,
-    /// Chance of a message to be lost, per 1,000.
+    /// The chance that a message is lost, per 1,000.
     pub drop_per_mille: u64,
-    /// Chance of a message to come twice, per 1,000.
+    /// The chance that a message is duplicated, per 1,000.
     pub repeat_per_mille: u64,
-    /// Chance of a message to be late by far, per 1,000.
+    /// The chance that a message is delayed for a long time, per 1,000.
     pub late_per_mille: u64,
     /// Links let no message overtake another.
     pub keeps_order: bool,
-    /// Someone goes after leaders.
+    /// Whether an adversary delays the messages of new leaders.
     pub hunt: bool,
-    /// A link holds so many messages.
+    /// The most messages in flight on a link.
     pub queue_max: usize,
     /// A message takes up to this long, in microseconds.
     pub delay_us_max: u64,
@@ -31,51 +31,51 @@ pub struct Swarm {
     pub write_us_max: u64,
     /// The store lags by up to this long, in microseconds.
     pub apply_us_max: u64,
-    /// So many decided entries may wait for the store before the replica takes no more input.
+    /// The most decided entries that may wait for the store before the replica accepts no more input.
     pub decided_max: usize,
-    /// A turn of the replica's agent begins up to this long after its first input, and takes in all that has come meanwhile, in
-    /// microseconds; 0: each input is a turn.
+    /// A turn of the replica's agent begins up to this many microseconds after its first input, and handles
+    /// all inputs that have arrived by then. With 0, each input is a turn.
     pub turn_us_max: u64,
     /// The chance that a node crashes.
     pub crash: u64,
-    /// Of 10 nodes that come back, so many crash again at once.
+    /// The chance that a restarted node crashes again at once, per 10.
     pub storm_of_ten: u64,
-    /// All nodes crash at once.
+    /// The chance that all nodes crash at once.
     pub blackout: u64,
-    /// Nodes stand still.
+    /// The chance that a node is paused.
     pub pause: u64,
-    /// The network breaks, or heals.
+    /// The chance that the network splits or heals.
     pub split: u64,
-    /// Of 10 breaks, so many come and go.
+    /// The chance that a network split flaps, per 10.
     pub flap_of_ten: u64,
-    /// A link comes up anew.
+    /// The chance that a link reconnects.
     pub relink: u64,
-    /// A node is shut down in order.
+    /// The chance that a node shuts down gracefully.
     pub drain: u64,
-    /// A wall clock is set.
+    /// The chance that a wall clock jumps.
     pub jump: u64,
-    /// A disk drops what is superfluous.
+    /// The chance that a disk drops its obsolete records.
     pub compact: u64,
-    /// Clients want something, per 1,000 events.
+    /// The chance of a client request, per 1,000 events.
     pub request_per_mille: u64,
-    /// Of 10 demands, so many are reads.
+    /// The chance that a request is a read, per 10.
     pub reads_of_ten: u64,
     /// Slots between snapshots.
     pub snapshot_every: u64,
-    /// Clocks run between this much slower and faster, per 1,000.
+    /// The most by which a clock runs slow or fast, per 1,000.
     pub drift_per_mille: u64,
-    /// The operator asks for other members.
+    /// The chance that the operator requests a membership change.
     pub reconfigure: u64,
-    /// That happens in this run.
+    /// Whether a Byzantine-tolerant group changes its members in this run.
     pub reconfigures: bool,
-    /// The same for a crash-tolerant group.
+    /// Whether a crash-tolerant group changes its members in this run.
     pub changes_members: bool,
-    /// A client says something that only some nodes can believe.
+    /// The chance that a client sends a batch whose MACs are valid for only some nodes.
     pub big_mac: u64,
 }
 
 impl Swarm {
-    /// The mixture of a seed, within what the options allow.
+    /// Draws the mixture of a seed, within what the options allow.
     pub fn draw(prng: &mut Prng, options: &Options) -> Swarm {
         let sizes: &[u64] =
             if options.groups { &[1, 3, 3, 4, 4, 5, 5, 5, 7] } else { &[1, 2, 3, 3, 3, 4, 5, 5, 7] };
@@ -115,7 +115,7 @@ impl Swarm {
             common: Swarm::common(nodes, prng, options),
         };
         if options.protocol.capabilities().is_byzantine() {
-            // Aside, so that the rest stays as it was.
+            // Draw from a copy of the generator, so that the other draws of a seed stay the same.
             let mut aside = prng.clone();
             swarm.reconfigure = self::often(&mut aside, &[0, 0, 60, 200]);
             if options.protocol == ProtocolName::Pbft {
@@ -126,7 +126,8 @@ impl Swarm {
             let mut aside = prng.clone();
             swarm.reconfigure = self::often(&mut aside, &[200, 600, 3_000]);
             swarm.common.raft.witness_bytes_max = self::often(&mut aside, &[1, 1_000, 1 << 30, 1 << 30]);
-            // With neither guard, a removed member deposes each leader through a member that lags (thesis 4.2.3). A node has both.
+            // With neither pre-vote nor check-quorum, a removed member deposes each leader through a member
+            // that lags (Raft thesis 4.2.3). A real node has both.
             swarm.common.raft.check_quorum |= !swarm.common.raft.pre_vote;
         }
         swarm.forbid(options);
@@ -182,16 +183,18 @@ impl Swarm {
         let request_timeout = Duration::from_millis(often(&[200, 400, 1000]));
         let faulty_max = (often(&[0, 0, 1]) == 1).then_some((common.nodes - 1) / 3);
         let window = every * often(&[2, 3, 8]);
-        // Aside, so that the rest stays as it was.
+        // Draw from a copy of the generator, so that the other draws of a seed stay the same.
         let open_bytes_max = self::often(&mut aside, &[1, 200, 256 << 20, 256 << 20]) as usize;
         let sign_pause = Duration::from_micros(self::often(&mut aside, &[0, 5_000, 5_000, 300_000]));
-        // A group may be told to bear fewer liars than it could, unless a test says who lies. Drawn apart: `aside` would say again what has
-        // decided that it is told.
+        // A group may be configured with a smaller f than its size allows, unless a test chooses the
+        // Byzantine nodes. Use a freshly seeded generator, because `aside` would repeat the draw that has
+        // decided whether f is configured.
         let mut apart = Prng::from_seed(aside.next_u64());
         let fewer = |most: usize| most.min(apart.below(most as u64 + 2) as usize);
         let faulty_max =
             if options.faults.has(Fault::Byzantine) { faulty_max.map(fewer) } else { faulty_max };
-        // With one of each state a replica outside the view would have no other way to follow, and its clients no replies.
+        // No size is so small that every state gets a snapshot. A replica outside the view would then have no
+        // other way to follow, and its clients would get no replies.
         let snapshot_bytes = self::often(&mut apart, &[100, 300, 1_000, u64::MAX, u64::MAX, u64::MAX]);
         let early_pre_prepares = self::often(&mut apart, &[0, 1, 1]) == 1;
         common.pbft = pbft::Options {
@@ -205,13 +208,15 @@ impl Swarm {
             snapshot_every: 2 * window * often(&[1, 1, 2]),
             snapshot_bytes,
             request_timeout,
-            // Clocks are set by a minute and more, and drift: who relies on them is tested alone.
+            // Disable the skew check, because simulated clocks drift, and jump by a minute or more. The code
+            // that relies on clocks has its own tests.
             clock_skew_max_ms: 1 << 40,
             sign_pre_prepares: often(&[0, 1, 1]) == 1,
             proposals_max: often(&[1, 3, 64]) as usize,
             message_bytes_max: often(&[1, 100, 256 << 10]) as usize,
             origin_batches_max: often(&[2, 40, 512]) as usize,
-            // Whoever is behind the newest snapshot but one is given a state, whoever is not is given values.
+            // A replica that is behind the second-newest snapshot gets a state transfer. Any other replica
+            // gets the missing entries.
             cache_entries_max: 10 * window as usize,
             chunk_bytes_max: often(&[8, 33, 4096]) as usize,
             note_pause: Duration::from_micros(often(&[0, 5_000, 100_000])),
@@ -222,7 +227,8 @@ impl Swarm {
         };
     }
 
-    /// What the options do not allow does not happen. All was drawn before, so that the rest stays as the seed has it.
+    /// Disables the faults that the options do not allow. All values were drawn before, so the others stay as
+    /// the seed has them.
     fn forbid(&mut self, options: &Options) {
         let zero = |fault, chance: &mut u64| {
             if !options.faults.has(fault) {
@@ -255,7 +261,7 @@ impl Swarm {
         }
     }
 
-    /// From now on nothing goes wrong, and nothing is slow by far. Limits stay as tiny as they are.
+    /// Ends all faults and long delays. The limits stay as they are, however tiny.
     pub(crate) fn calm(&mut self) {
         (self.drop_per_mille, self.repeat_per_mille, self.late_per_mille) = (0, 0, 0);
         (self.crash, self.storm_of_ten, self.blackout, self.pause) = (0, 0, 0, 0);
@@ -279,7 +285,7 @@ mod tests {
     use crate::options::Faults;
 
     #[test]
-    fn what_is_not_allowed_does_not_happen_and_the_rest_stays() {
+    fn forbidden_faults_are_off_and_the_other_draws_stay_the_same() {
         for seed in 0..50 {
             let draw = |faults| {
                 let options = Options { faults, ..Options::of(1) };

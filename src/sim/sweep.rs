@@ -1,4 +1,5 @@
-//! Many seeds, on all cores. A run is a function of its seed, so which thread runs it changes nothing.
+//! Runs a *sweep*: many seeds, on all cores. A run depends only on its seed, so it does not matter which
+//! thread executes it.
 
 use super::options::Options;
 use super::violation::Violation;
@@ -14,7 +15,7 @@ use std::time::Duration;
 pub struct Finding {
     /// The seed that reproduces the run.
     pub seed: u64,
-    /// What its run was asked to be.
+    /// The options of the run.
     pub options: Options,
     /// The violation that was found.
     pub violation: Violation,
@@ -27,41 +28,41 @@ impl Finding {
     }
 }
 
-/// What runs came to, together.
+/// The combined results of the runs.
 #[derive(Clone, Default, Debug)]
 pub struct Tally {
-    /// Runs that ended, well or not.
+    /// The number of runs that have ended, with or without a violation.
     pub seeds: u64,
     /// Events of all runs.
     pub events: u64,
-    /// Time that passed in all worlds.
+    /// The simulated time of all runs.
     pub simulated: Duration,
-    /// What happened along the way.
+    /// The situations that the runs have reached.
     pub coverage: Coverage,
     /// The seed that ended last.
     pub newest: u64,
-    /// What does not hold; after the sweep, by seed.
+    /// The violations found. They are sorted by seed when the sweep ends.
     pub findings: Vec<Finding>,
 }
 
-/// Carries one run out: [`super::run`], or the same elsewhere.
+/// Executes one run: [`super::run`], or a function that runs it elsewhere.
 pub type Run<'a> = &'a (dyn Fn(u64, &Options) -> Result<Outcome, Violation> + Sync);
 
-/// Which seeds, how, and for how long.
+/// The parameters of a sweep.
 pub struct Sweep<'a> {
     /// The seeds to run.
     pub seeds: Range<u64>,
-    /// Each run is asked to be this.
+    /// The options of each run.
     pub options: Options,
     /// The function that executes one run.
     pub run: Run<'a>,
     /// The number of threads.
     pub jobs: usize,
-    /// No more is begun after so many findings.
+    /// No further run begins after this many findings.
     pub findings_max: usize,
-    /// Asked before each run: whether to go on.
+    /// Called before each run. The sweep stops if it returns false.
     pub goes_on: &'a (dyn Fn() -> bool + Sync),
-    /// Told after each run what all have come to.
+    /// Called with the results so far after each run.
     pub done: &'a (dyn Fn(&Tally) + Sync),
 }
 
@@ -113,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn how_many_threads_there_are_changes_nothing() {
+    fn the_number_of_threads_does_not_change_the_result() {
         let tally = |jobs| {
             let options = Options::of(500);
             let (goes_on, done) = (|| true, |_: &Tally| ());

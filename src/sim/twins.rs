@@ -1,16 +1,19 @@
-//! Twins (Bano and others, "Twins: BFT Systems Made Robust", OPODIS 2021): a Byzantine replica is imitated by two correct ones with one
-//! name and the same keys, of which some replicas hear the one and some the other. Equivocation, double votes, forgotten locks and lies
-//! about what prepared come of it without a line of malicious code.
+//! Tests PBFT with Twins (Bano and others, "Twins: BFT Systems Made Robust", OPODIS 2021). A Byzantine
+//! replica is imitated by two correct replicas with the same id and keys, and different replicas hear
+//! different twins. That produces equivocation, double votes, forgotten locks and false claims about prepared
+//! values, without any malicious code.
 //!
-//! "Twins scenarios iterate over protocol rounds and vary the communication patterns among nodes." A round is a parting of the table and a
-//! leader. Each part is asked for something of its own, and letters are read within the parts. Views choose their primaries by their
-//! numbers, so a leader is brought about by silence: what any other primary assigns or begins a view with is lost, until those who wait for
-//! it have lost patience so often that it is the leader's turn. A part without a quorum changes no view, and nobody new leads there.
+//! "Twins scenarios iterate over protocol rounds and vary the communication patterns among nodes." A round
+//! has a network split and a leader. Each part of the split gets its own request, and messages are delivered
+//! only within a part. The view number determines the primary, so the round's leader is enforced by dropping
+//! the pre-prepares and new-view messages of every other primary. The replicas then time out until it is the
+//! leader's turn. A part without a quorum cannot change its view, so it gets no new leader.
 //!
-//! The first two rounds are enumerated: every parting, then every parting with every leader, times everybody who may be twinned. The first
-//! leader is the first view's, for only where the twins sit from there makes a difference. Up to two more rounds are drawn, and so is all
-//! else. At the end everybody hears everybody, and the correct replicas, which never executed two values at a slot, must go on. A story is
-//! a function of its number.
+//! The first two rounds are enumerated: every split, then every split with every leader, for every choice of
+//! the twinned replica. The first round's leader is always the primary of the first view, because only the
+//! position of the twins relative to it matters. Up to two more rounds, and all other parameters, are drawn
+//! at random. At the end the network heals. The correct replicas must then make progress, and must never have
+//! executed two values at one slot. A scenario depends only on its number.
 
 use super::violation::hold;
 use crate::pbft_cluster::{Envelope, SimReplica, Table};
@@ -20,72 +23,75 @@ use quorate_core::base::{NodeId, NodeSet, Prng, View};
 use quorate_core::wire::pbft::Message;
 use std::time::Duration;
 
-/// Replicas of a group, unless said otherwise.
+/// The default number of replicas.
 pub const NODES: usize = 4;
-/// There are 41 ways of parting the seats of four replicas, one of them twinned, into at most three parts. So many numbers in a row hold
-/// each beginning of two rounds once: whoever may be twinned with the first parting, and whoever leads with the second.
+/// There are 41 ways to split four replicas and one twin into at most three parts. This many consecutive
+/// scenario numbers cover each combination of the first two rounds once: the twinned replica and the first
+/// split, and the second leader and split.
 #[cfg(test)]
 pub(crate) const BEGINNINGS: u64 = (NODES as u64 * 41).pow(2);
 
 const LIVENESS: &str = "twins-liveness";
 const ACCOUNTABLE: &str = "twins-no-correct-replica-is-convicted";
 
-/// Most rounds that are drawn behind the first two.
+/// The most random rounds after the first two.
 const DRAWN_MAX: u64 = 2;
-/// Time passes at most so often until the leader of a round leads.
+/// The most time steps that a round waits until its leader leads.
 const WAIT_MAX: usize = 120;
-/// How often time passes then: not at all, until somebody loses patience, until a new view had time.
+/// The possible numbers of time steps after that: none, enough for a replica to time out, and enough for a
+/// new view.
 const LENGTHS: [usize; 3] = [0, 3, 8];
-/// At the end time passes at most so often until everything is executed.
+/// The most time steps at the end, within which everything must be executed.
 const END_MAX: usize = 4_000;
 
-/// One round of a scenario: a network partition, a leader and a duration.
+/// One round of a scenario: a network split, a leader and a duration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Round {
-    /// The part of each seat.
+    /// The part of the split that each replica is in, by the replica's index.
     pub parts: Vec<u8>,
-    /// The only one who is heard as a primary.
+    /// The only replica whose messages as a primary are delivered.
     pub leader: NodeId,
-    /// How often time passes once it leads.
+    /// The number of time steps once the leader leads.
     pub length: usize,
 }
 
 /// A Twins scenario: a group, its duplicated replicas and a sequence of rounds.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scenario {
-    /// How many replicas there are.
+    /// The size of the group, without the twins.
     pub nodes: usize,
-    /// Who sits there twice; the second seats come last, in this order.
+    /// The ids that have a twin. The twins get the last indexes, in this order.
     pub twinned: Vec<NodeId>,
     /// The rounds, in the order in which they run.
     pub rounds: Vec<Round>,
     /// Slots between checkpoints.
     pub checkpoint_every: u64,
-    /// What all have accepted is decided without commits.
+    /// Whether a value that all replicas have accepted is decided without the commit phase.
     pub fast_path: bool,
-    /// Votes go by way of the primary.
+    /// Whether the primary collects and forwards the votes.
     pub collects: bool,
-    /// Pre-prepares are no votes of the primary.
+    /// Whether a pre-prepare does not count as the primary's vote.
     pub early: bool,
 }
 
-/// What a story came to.
+/// The result of a scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// Stands for what everybody executed, and when.
+    /// A hash of the correct replicas' states and views, the final time and the number of messages.
     pub transcript: u64,
-    /// Letters that were read.
+    /// The number of messages that were handled.
     pub messages: u64,
     /// Slots that the correct replicas have executed.
     pub executed: u64,
     /// The highest view.
     pub view: u64,
-    /// Who was convicted by a correct replica.
+    /// The replicas that a correct replica has proven faulty.
     pub proven_faulty: NodeSet,
 }
 
-/// Every way of parting `replicas` into at most three parts, as restricted growth strings: each has one form.
-fn partings(replicas: usize) -> Vec<Vec<u8>> {
+/// Every way to split `replicas` into at most three parts, as restricted growth strings, so that each split
+/// occurs once.
+fn splits(replicas: usize) -> Vec<Vec<u8>> {
     let mut all = vec![vec![0]];
     for _ in 1..replicas {
         let longer = |parts: Vec<u8>| {
@@ -98,10 +104,10 @@ fn partings(replicas: usize) -> Vec<Vec<u8>> {
 }
 
 impl Scenario {
-    /// The story of this number.
+    /// Builds the scenario with this number.
     pub fn numbered(number: u64, nodes: usize) -> Scenario {
         let f = Quorum::most(nodes).f();
-        let ways = partings(nodes + f);
+        let ways = splits(nodes + f);
         let (count, members) = (ways.len() as u64, nodes as u64);
         let member = |number: u64| NodeId((number % members) as u8 + 1);
         let mut prng = Prng::from_seed(number ^ 0x7713);
@@ -110,7 +116,8 @@ impl Scenario {
             leader: member(leader),
             length: LENGTHS[prng.below(LENGTHS.len() as u64) as usize],
         };
-        // The digits of the number: who is twinned, who leads the second round, and how the two are parted.
+        // The digits of the number select the twinned replicas, the leader of the second round, and the
+        // splits of both rounds.
         let twinned = (0..f as u64).map(|n| member(number + n)).collect();
         let (leader, ways) = (number / members, number / members / members);
         let mut rounds = vec![round(ways, 0, &mut prng), round(ways / count, leader, &mut prng)];
@@ -138,15 +145,16 @@ impl Scenario {
         }
     }
 
-    /// Plays it. Panics when a property does not hold.
+    /// Runs the scenario. Panics if a property does not hold.
     pub fn run(&self) -> Outcome {
         let (table, correct, messages) = self.table();
         self.evaluate(&table, &correct, messages)
     }
 
-    /// The table at the end, the seats of correct replicas, and how many letters were read.
+    /// Runs all rounds. Returns the final cluster, the indexes of the correct replicas, and the number of
+    /// messages.
     fn table(&self) -> (Table, Vec<usize>, u64) {
-        let mut table = self.sit();
+        let mut table = self.create_cluster();
         let correct: Vec<usize> =
             (0..self.nodes).filter(|at| !self.twinned.contains(&NodeId(*at as u8 + 1))).collect();
         let mut messages = 0;
@@ -158,8 +166,8 @@ impl Scenario {
         (table, correct, messages)
     }
 
-    /// Everybody sits down.
-    fn sit(&self) -> Table {
+    /// Creates the replicas and their twins.
+    fn create_cluster(&self) -> Table {
         let mut ids: Vec<NodeId> = (1..=self.nodes as u8).map(NodeId).collect();
         ids.extend(&self.twinned);
         Table::new(&ids, self.nodes, &self.options())
@@ -167,7 +175,7 @@ impl Scenario {
 
     fn play(&self, table: &mut Table, number: u64, round: &Round, messages: &mut u64) {
         let parts = &round.parts;
-        // Each part wants something else, so that a primary that is in two of them says two things.
+        // Each part gets a different request, so that a twinned primary in two parts equivocates.
         for part in 0..=parts.iter().max().copied().unwrap_or(0) {
             let members: Vec<usize> = (0..parts.len()).filter(|at| parts[*at] == part).collect();
             let batch = table.replicas[members[0]].batch(number, &[part, number as u8]);
@@ -185,11 +193,11 @@ impl Scenario {
             table.pass();
             self.read(table, Some(round), messages);
         }
-        // What was for somebody else is lost.
+        // Drop the messages that are still in flight.
         table.burn();
     }
 
-    /// Letters are read as the round has it, or by everybody.
+    /// Delivers the messages that the round allows, or all messages without a round.
     fn read(&self, table: &mut Table, round: Option<&Round>, messages: &mut u64) {
         let may = |from: usize, to: usize| round.is_none_or(|round| round.parts[from] == round.parts[to]);
         let may_lead = |view: View| {
@@ -206,13 +214,14 @@ impl Scenario {
         });
     }
 
-    /// Everybody hears everybody. Twins go on as they are.
+    /// Heals the network, and checks that the correct replicas make progress. The twins keep running.
     fn end(&self, table: &mut Table, correct: &[usize], messages: &mut u64) {
         let number = self.rounds.len() as u64 + 1;
-        let wishes: Vec<_> = correct.iter().map(|at| table.replicas[*at].batch(number, b"end")).collect();
+        let requests: Vec<_> = correct.iter().map(|at| table.replicas[*at].batch(number, b"end")).collect();
         let is_done = |table: &Table| {
-            let done =
-                |replica: usize| wishes.iter().all(|wish| has(table, replica, wish.origin.node, number));
+            let done = |replica: usize| {
+                requests.iter().all(|request| has(table, replica, request.origin.node, number))
+            };
             correct.iter().all(|replica| done(*replica))
         };
         for passed in 0..END_MAX {
@@ -220,7 +229,7 @@ impl Scenario {
                 return;
             }
             if passed % 40 == 0 {
-                wishes.iter().for_each(|wish| table.ask(wish, 0..table.replicas.len()));
+                requests.iter().for_each(|request| table.ask(request, 0..table.replicas.len()));
             }
             self.read(table, None, messages);
             table.pass();
@@ -252,13 +261,13 @@ impl Scenario {
     }
 }
 
-/// Whether a seat's machine has applied a batch of this number of `origin`'s, in whatever way it came to it.
+/// Whether a replica's state includes the batch of `origin` with this sequence number.
 fn has(table: &Table, replica: usize, origin: NodeId, number: u64) -> bool {
     let origin = quorate_core::base::Origin { node: origin, lane: 0, boot: 1 };
     number <= table.replicas[replica].machine.last_of(origin)
 }
 
-/// Whether the newest view that anybody wants has begun with this leader.
+/// Whether `leader` is the active primary of the highest view of any replica.
 fn leads(table: &Table, leader: NodeId) -> bool {
     let newest = table.replicas.iter().map(|replica| replica.core.view()).max();
     let does = |replica: &SimReplica| {
@@ -274,21 +283,21 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn partings_are_all_and_each_is_there_once() {
+    fn every_split_occurs_exactly_once() {
         // Stirling numbers of the second kind: S(5,1) + S(5,2) + S(5,3).
-        let five = partings(5);
+        let five = splits(5);
         assert_eq!(five.len(), 1 + 15 + 25);
         assert_eq!(five.iter().collect::<BTreeSet<_>>().len(), five.len());
     }
 
     #[test]
-    fn a_story_is_a_function_of_its_number() {
+    fn a_scenario_is_a_function_of_its_number() {
         let scenario = |number| Scenario::numbered(number, NODES);
         assert_eq!(scenario(7).run(), scenario(7).run());
     }
 
     #[test]
-    fn numbers_in_a_row_begin_in_all_ways() {
+    fn consecutive_numbers_cover_all_first_two_rounds() {
         let beginning = |number| {
             let Scenario { twinned, mut rounds, .. } = Scenario::numbered(number, NODES);
             let second = rounds.swap_remove(1);
@@ -299,12 +308,12 @@ mod tests {
     }
 
     #[test]
-    fn whoever_is_to_lead_leads_where_there_is_a_quorum() {
+    fn the_leader_of_a_round_leads_if_its_part_has_a_quorum() {
         for (leader, parts) in
-            (1..=4).flat_map(|id| partings(NODES + 1).into_iter().map(move |parts| (NodeId(id), parts)))
+            (1..=4).flat_map(|id| splits(NODES + 1).into_iter().map(move |parts| (NodeId(id), parts)))
         {
             let scenario = Scenario { twinned: vec![NodeId(1)], ..Scenario::numbered(0, NODES) };
-            let (mut table, round) = (scenario.sit(), Round { parts, leader, length: 0 });
+            let (mut table, round) = (scenario.create_cluster(), Round { parts, leader, length: 0 });
             scenario.play(&mut table, 1, &round, &mut 0);
             let ids = |part: u8| -> NodeSet {
                 let replicas = table.replicas.iter().zip(&round.parts).filter(|(_, of)| **of == part);
@@ -317,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn proof_against_a_correct_replica_is_told() {
+    fn proof_against_a_correct_replica_is_a_violation() {
         let mut tables = (0..)
             .map(|number| Scenario::numbered(number, NODES))
             .map(|scenario| (scenario.table(), scenario));
@@ -333,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn correct_replicas_that_do_not_go_on_are_told() {
+    fn correct_replicas_without_progress_are_a_violation() {
         let scenario = Scenario::numbered(0, NODES);
         // Two of four are no quorum.
         let mut table = Table::new(&[NodeId(1), NodeId(2)], NODES, &scenario.options());

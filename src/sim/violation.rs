@@ -1,5 +1,6 @@
-//! A property that does not hold ends its run by a panic, so that a checker may look from anywhere. [`catch`] makes a value of it.
-//! `quorate sim` reports it from the panic hook instead ([`set_abort_hook`]), and exits before anything unwinds.
+//! Reports property violations. A checker ends its run with a panic, so that it can be called from anywhere,
+//! and [`catch`] turns the panic into a value. `quorate sim` reports the violation from the panic hook
+//! instead ([`set_abort_hook`]), and exits before anything unwinds.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -7,9 +8,9 @@ use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::{Once, OnceLock};
 
-/// What a panic of ours begins with that comes from a checker.
-const LEAD: &str = "violation of ";
-/// The property of everything else that panics: an invariant that the production code asserts of itself.
+/// The prefix of a checker's panic message.
+const PANIC_PREFIX: &str = "violation of ";
+/// The property name for every other panic, such as a failed assertion in the production code.
 pub const ASSERTION: &str = "assertion";
 
 /// Panics with a violation of the property unless it holds: `hold!(PROPERTY, holds, "what is seen")`.
@@ -26,7 +27,7 @@ pub(crate) use hold;
 #[track_caller]
 #[cold]
 pub(crate) fn fail(property: &str, what: fmt::Arguments<'_>) -> ! {
-    panic!("{LEAD}{property}: {what}")
+    panic!("{PANIC_PREFIX}{property}: {what}")
 }
 
 /// A property that did not hold.
@@ -36,7 +37,7 @@ pub struct Violation {
     pub property: String,
     /// A description of what the checker observed.
     pub message: String,
-    /// How many events had happened.
+    /// The number of events before the violation.
     pub events: u64,
 }
 
@@ -46,28 +47,29 @@ thread_local! {
     static PLACE: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
-/// What ends the process, given a violation.
+/// A function that reports a violation and ends the process.
 pub type AbortHook = Box<dyn Fn(&Violation) + Send + Sync>;
 
 static ABORT_HOOK: OnceLock<AbortHook> = OnceLock::new();
 
-/// From now on a violation is told by `hook` at once, on the thread that it is seen on. The first to set them does.
+/// Makes `hook` report each violation at once, on the thread where it occurs. Only the first call has an
+/// effect.
 pub fn set_abort_hook(hook: AbortHook) {
     ABORT_HOOK.get_or_init(|| hook);
 }
 
-/// How far the run of this thread has come, for whoever asks after a violation.
+/// Records how many events this thread's run has executed, for the report of a violation.
 #[inline]
 pub(crate) fn at(events: u64) {
     EVENTS.set(events);
 }
 
-/// Runs `body`; what it panics with becomes a violation, and nothing is printed.
+/// Runs `body`, and turns any panic into a violation, without printing anything.
 pub fn catch<T>(body: impl FnOnce() -> T) -> Result<T, Violation> {
     quiet();
     EVENTS.set(0);
     let before = IS_CAUGHT.replace(true);
-    // What the body has touched is gone with it.
+    // Unwind safety does not matter, because the state that the body has touched is dropped with it.
     let result = catch_unwind(AssertUnwindSafe(body));
     IS_CAUGHT.set(before);
     result.map_err(|payload| Violation::of(&*payload))
@@ -81,7 +83,7 @@ pub(crate) fn violates(property: &str, body: impl FnOnce()) {
     assert_eq!(found.property, property, "{found}");
 }
 
-/// From now on a panic inside [`catch`] says nothing; any other is told as before.
+/// Installs a panic hook that prints nothing inside [`catch`], and calls the previous hook elsewhere.
 fn quiet() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -104,7 +106,7 @@ impl Violation {
         let text = payload.downcast_ref::<String>().map(String::as_str);
         let text = text.or_else(|| payload.downcast_ref::<&str>().copied()).unwrap_or("no message");
         let events = EVENTS.get();
-        match text.strip_prefix(LEAD).and_then(|rest| rest.split_once(": ")) {
+        match text.strip_prefix(PANIC_PREFIX).and_then(|rest| rest.split_once(": ")) {
             Some((property, message)) => {
                 Violation { property: property.to_owned(), message: message.to_owned(), events }
             }

@@ -1,12 +1,13 @@
-//! Why a command has no effect, in the words that clients know from Redis.
+//! The errors of commands, in the words that clients know from Redis, and the errors of corrupt snapshots.
 //!
-//! Replicas compare these texts and keep them in their state (`last_replies`). Changing one needs a new feature level.
+//! Replicas compare the commands' error texts and keep them in their state (`last_replies`). Changing one
+//! needs a new feature level.
 
 use quorate_core::base::Digest;
 use quorate_core::wire::hop::SnapshotId;
 use std::borrow::Cow;
 
-/// A command's refusal. `Display` is the text of the error reply.
+/// Why a command was refused. `Display` is the text of the error reply.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CommandError {
     #[error("OOM command not allowed when used memory > 'maxmemory'.")]
@@ -87,7 +88,7 @@ pub enum CommandError {
         "ERR the transaction could exceed the work limit of {limit} bytes for COPY, RENAME and very long floats; split it"
     )]
     TransactionTooCostly { limit: u64 },
-    // Without the command's name, which only newer replicas may know.
+    // The text omits the command's name, which only newer replicas may know.
     #[error(
         "ERR unknown command (opcode {opcode}) at feature level {level}; upgrade every member \
          (`quorate ctl feature-level` shows which are missing)"
@@ -149,7 +150,7 @@ pub enum CommandError {
     /// The whole text of an error that only one module gives.
     #[error("{0}")]
     Text(Cow<'static, str>),
-    /// The same, for a refusal by a limit that Redis does not have.
+    /// Like `Text`, for a refusal by a limit that Redis does not have.
     #[error("{0}")]
     Limit(Cow<'static, str>),
 }
@@ -159,7 +160,7 @@ impl CommandError {
     pub(crate) fn text(text: impl Into<Cow<'static, str>>) -> CommandError {
         CommandError::Text(text.into())
     }
-    /// The same, for a refusal by a limit that Redis does not have.
+    /// Like `text`, for a refusal by a limit that Redis does not have.
     pub(crate) fn limit(text: impl Into<Cow<'static, str>>) -> CommandError {
         CommandError::Limit(text.into())
     }
@@ -180,7 +181,7 @@ impl CommandError {
     }
 }
 
-/// A command either writes its reply or says why not.
+/// The result of a command, which either writes its reply or returns an error.
 pub(super) type Outcome = Result<(), CommandError>;
 
 /// What is wrong with a snapshot.

@@ -1,6 +1,6 @@
-//! The context store: the Redis keyspace as a deterministic state machine. It uses no clock, file or socket.
+//! The store: the Redis keyspace as a deterministic state machine. It uses no clock, file or socket.
 //!
-//! [`Keyspace`] implements `quorate_core::machine::StateMachine`, and [`Store`] is an applier with that machine.
+//! [`Keyspace`] implements `quorate_core::machine::StateMachine`, and [`Store`] applies log entries to it.
 //! `docs/internals/architecture.md` lists the modules.
 
 pub mod commands;
@@ -39,13 +39,14 @@ pub use table::HashKey;
 pub use table::extents::Extent;
 pub use table::format::{Header, bucket_bits_of, id_of};
 
-/// Whether a batch is a piece of the keys that a resize copies.
+/// Whether a batch holds keys that a resize copies from another partition.
 pub fn is_import(batch: &[u8]) -> bool {
     batch.first() == Some(&routing::IMPORT)
 }
 
-/// The read that adds up the keys from `bucket` on, for each of so many partitions. It stops after a while. Its reply is a bulk string with
-/// the next bucket, or 0 at the end, and then the bytes of each partition, all as u64.
+/// Builds the read that measures how many bytes each partition would hold if the keys were divided among
+/// `partitions`. It starts at hash bucket `bucket`, and does a bounded amount of work. Its reply is a bulk
+/// string with the next bucket, or 0 at the end, and then the bytes of each partition, all as u64.
 pub fn measure_batch(partitions: u32, bucket: u32) -> bytes::Bytes {
     routing::procedure::batch(routing::MEASURE, &[&partitions.to_le_bytes(), &bucket.to_le_bytes()])
 }

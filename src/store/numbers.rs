@@ -1,9 +1,9 @@
-//! Limits of values, and numbers as text: a string is an integer exactly when Redis says so.
+//! Parses and formats integers. A string counts as an integer exactly when it does in Redis.
 
 use super::error::CommandError;
 pub(super) use quorate_resp::reply::DIGITS_MAX;
 
-/// The integer that `text` spells: digits without leading zeros, perhaps behind a minus, nothing else.
+/// Parses an optional minus sign followed by digits without leading zeros. Anything else gives `None`.
 pub(super) fn parse_i64(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
@@ -23,19 +23,19 @@ pub(super) fn parse_i64(text: &[u8]) -> Option<i64> {
         if !digit.is_ascii_digit() {
             return None;
         }
-        // Nineteen digits are below 2^64.
+        // Any number of nineteen digits fits a `u64`.
         magnitude = magnitude * 10 + u64::from(digit - b'0');
     }
     if negative { 0i64.checked_sub_unsigned(magnitude) } else { i64::try_from(magnitude).ok() }
 }
 
-/// A number's text.
+/// Formats a number in decimal, using `digits` as the buffer.
 pub(super) fn decimal(number: i64, digits: &mut [u8; DIGITS_MAX]) -> &[u8] {
     let start = quorate_resp::reply::decimal(number, digits);
     &digits[start..]
 }
 
-/// An integer argument.
+/// Parses an integer argument.
 pub(super) fn integer(text: &[u8]) -> Result<i64, CommandError> {
     parse_i64(text).ok_or(CommandError::NotInteger)
 }

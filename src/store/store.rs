@@ -18,8 +18,9 @@ use quorate_core::wire::hop::SnapshotId;
 use std::borrow::{Borrow, BorrowMut};
 use std::sync::Arc;
 
-/// Buckets of a store, as a power of two: 65,536 of them cost 2 MiB from the first key on, and as much again from the first digest
-/// on. They hold 15 keys each at a million. A digest hashes a changed record's whole bucket.
+/// The base-2 logarithm of the number of a store's hash buckets. 65,536 buckets cost 2 MiB from the first key
+/// on, and as much again from the first digest on. With a million keys, each holds about 15. A digest hashes
+/// the whole bucket of a changed record.
 pub const BUCKET_BITS: u32 = 16;
 
 /// The replicated state of a group that serves Redis commands. Equal entries produce equal states.
@@ -69,16 +70,18 @@ impl Store {
     }
     /// The empty store of a group of `class`, in the cluster whose catalog began as `genesis` (version 0).
     ///
-    /// A group of version 0 starts with the fences of that version. A later group starts with none: every front end that knows it also
-    /// knows the classes below it. A Byzantine-tolerant group accepts only catalogs that the operator has signed.
+    /// A fence makes a group refuse the keys of a prefix that belongs to another class. A group of version 0
+    /// starts with the fences of that version. A later group starts with none, because every front end that
+    /// knows the group also knows the classes below its prefix. A Byzantine-tolerant group accepts only
+    /// catalogs that the operator has signed.
     #[must_use]
     pub fn of_class(mut self, genesis: &Catalog, class: &Class) -> Store {
         assert_eq!(self.applied(), Slot::ZERO, "no entry has been applied");
         self.0.machine_mut().join_class(genesis, class);
         self
     }
-    /// The empty store of a group that is created in a zero-trust cluster. Its replicas may start from different versions of the catalog,
-    /// so it takes no writes until it has one in its log.
+    /// The empty store of a group that is created in a zero-trust cluster. Its replicas may start from
+    /// different versions of the catalog, so it accepts no writes until its log contains a catalog.
     #[must_use]
     pub fn closed(mut self) -> Store {
         self.0
@@ -89,7 +92,8 @@ impl Store {
             .get_or_insert(Box::new(Writers { is_closed: true, ..Writers::default() }));
         self
     }
-    /// The empty store of an eventual group that belongs to no class. It passes the packets for its core to `packets`.
+    /// The empty store of an eventually consistent (CRDT) group that belongs to no class. It passes the
+    /// packets for its protocol core to `packets`.
     #[must_use]
     pub fn merging(mut self, packets: quorate_core::wire::crdt::Packets) -> Store {
         let keyspace = self.0.machine_mut();
@@ -126,7 +130,6 @@ impl Store {
     pub fn len(&self) -> usize {
         self.0.machine().keys()
     }
-    /// Whether there is no key.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -149,7 +152,8 @@ impl Store {
     pub(crate) fn publish(&mut self, to: Bounds) {
         self.0.machine_mut().publish_bounds(to);
     }
-    /// When the next key expires. That takes an entry with this timestamp or a later one.
+    /// The time at which the next key expires. The key expires only once an entry with this timestamp or a
+    /// later one is applied.
     #[cfg(test)]
     pub(crate) fn next_deadline(&self) -> Option<Stamp> {
         self.0.machine().next_deadline()
@@ -158,7 +162,7 @@ impl Store {
     pub fn sessions(&self) -> &Sessions {
         self.0.sessions()
     }
-    /// The sequence number of the last applied batch of this origin.
+    /// The sequence number of the last applied batch of this origin (the front end that submitted it).
     pub fn last_sequence(&self, origin: Origin) -> u64 {
         self.0.sessions().last(origin)
     }
@@ -233,12 +237,13 @@ impl Store {
         crdt::join(&mut self.0.machine_mut().state, &other.0.machine().state);
         self.drop_step(usize::MAX);
     }
-    /// Makes the empty store of an eventual group that of a replica which has lost its state, and whose log continues after `slot`.
+    /// Turns the empty store of an eventual group into that of a replica which has lost its state, and whose
+    /// log continues after `slot`.
     pub fn begin_rebuild(&mut self, slot: Slot) {
         self.0.skip_to(slot, quorate_core::base::Term(1));
         crdt::begin_rebuild(&mut self.0.machine_mut().state);
     }
-    /// Whether it has not been admitted since [`Store::begin_rebuild`].
+    /// Whether the replica is still being rebuilt: it has not been readmitted since [`Store::begin_rebuild`].
     pub fn is_rebuilding(&self) -> bool {
         self.0.machine().state.crdt.as_ref().is_some_and(|replica| replica.is_rebuilding)
     }

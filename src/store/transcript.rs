@@ -1,23 +1,23 @@
-//! Conversations as text, for tests: `> SET key "a value"` and the reply below it. The same files are held against this store and, where
-//! it is installed, against redis-server.
+//! Parses transcripts for tests: commands such as `> SET key "a value"`, each with its expected reply on the
+//! next line. The same files are run against this store and, where it is installed, against redis-server.
 //!
-//! `---` begins with an empty store, `resp3` and `resp2` choose the protocol, `@ 1500` sets the clock to so many milliseconds
-//! after the conversation's beginning, `#` comments. Replies: `+OK`, `-ERR ...`, `:1`, `"bulk"`, `nil`, `nil-array`, `null`, `[array]`, `{map}`,
-//! `(set)`, `,1.5`.
+//! `---` resets to an empty store, `resp3` and `resp2` choose the protocol, `@ 1500` sets the clock to that
+//! many milliseconds after the start of the transcript, and `#` begins a comment. Replies are written as
+//! `+OK`, `-ERR ...`, `:1`, `"bulk"`, `nil`, `nil-array`, `null`, `[array]`, `{map}`, `(set)` and `,1.5`.
 
-/// A line that has an effect.
+/// A line of a transcript, other than a comment or a blank line.
 pub enum Line<'a> {
-    /// Send these words; the reply is to be this.
+    /// A command's arguments, and the expected reply.
     Call(Vec<Vec<u8>>, &'a str),
-    /// Begin with an empty store.
+    /// Resets to an empty store.
     Reset,
-    /// Speak RESP3, or RESP2.
+    /// Selects RESP3 if true, and otherwise RESP2.
     Resp3(bool),
-    /// The clock, in milliseconds.
+    /// Sets the clock, in milliseconds.
     Clock(u64),
 }
 
-/// Reads a file.
+/// Parses a transcript.
 pub fn parse(text: &str) -> Vec<Line<'_>> {
     let mut lines = text.lines();
     let mut parsed = Vec::new();
@@ -67,7 +67,7 @@ pub fn argv(line: &str) -> Vec<Vec<u8>> {
     }
 }
 
-/// One reply as text, and the bytes after it. `None` when it is not whole.
+/// Returns the first reply as text, and the bytes after it. `None` if the reply is incomplete.
 pub fn render(bytes: &[u8]) -> Option<(String, &[u8])> {
     let end = bytes.windows(2).position(|w| w == b"\r\n")?;
     let (line, mut rest) = (&bytes[..end], &bytes[end + 2..]);

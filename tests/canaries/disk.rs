@@ -1,5 +1,5 @@
-//! The log over a disk in memory, for bugs between a write and stable storage: each panics when the log promises what the disk does
-//! not hold, or takes for its own what was never wholly written.
+//! Tests of the log on an in-memory disk, which find bugs between a write and stable storage. Each panics if
+//! the log reports data as durable that the disk does not hold, or accepts data that was only partly written.
 
 use bytes::Bytes;
 use quorate_core::base::{Body, GROUP_ONE, NodeId, Slot, Ticket};
@@ -12,7 +12,7 @@ use std::cell::RefCell;
 use std::path::Path;
 use std::rc::Rc;
 
-/// Bytes of each entry's body.
+/// The size of each entry's body, in bytes.
 const BODY: usize = 3800;
 
 /// A node's disk and its log.
@@ -24,7 +24,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// With three entries, all durable.
+    /// A log with three durable entries.
     fn with_three() -> Fixture {
         let disk = Disk::shared();
         let mut driver = MemoryDriver::new(disk.clone());
@@ -38,7 +38,7 @@ impl Fixture {
         assert_eq!(fixture.log.durable(), Ticket(3));
         fixture
     }
-    /// Hands the next entry over.
+    /// Appends the next entry.
     fn append(&mut self) {
         self.written += 1;
         let mut next = Some(entry(self.written));
@@ -49,7 +49,7 @@ impl Fixture {
         self.driver.reap(&mut completions);
         completions.into_iter().for_each(|c| self.log.complete(c, &mut self.driver));
     }
-    /// What the node's next life finds: the places of the entries.
+    /// Reopens the log as a restarted node would, and returns the positions of its entries.
     fn restart(self) -> Result<Vec<u64>, LogError> {
         let mut driver = MemoryDriver::new(self.disk);
         let mut found = Vec::new();
@@ -81,7 +81,7 @@ fn entry(place: u64) -> Stored {
     }
 }
 
-/// Power is lost just after three entries were called durable.
+/// Power is lost just after three entries were reported as durable.
 pub fn what_is_called_durable_outlives_the_power() {
     let fixture = Fixture::with_three();
     fixture.disk.borrow_mut().lose_power(&mut |_| Survival::Old);
@@ -102,7 +102,8 @@ pub fn a_write_that_failed_is_not_durable() {
     assert!(durable <= found, "{durable} entries were called durable, {found} are there");
 }
 
-/// Power is lost during a write: its first sectors arrive, the rest becomes what the device makes of it.
+/// Power is lost during a write. Its first sectors are stored, and the content of the others is up to the
+/// device.
 pub fn a_torn_write_is_cut() {
     let mut fixture = Fixture::with_three();
     fixture.driver.set_order(Order::Held);
@@ -112,13 +113,14 @@ pub fn a_torn_write_is_cut() {
     assert_eq!(fixture.restart().unwrap(), [1, 2, 3]);
 }
 
-/// A bit rots below the end: a majority may have committed by counting this copy.
+/// A bit flips before the end of the log. The entry must not be dropped, because a majority may have
+/// committed it by counting this copy.
 pub fn damage_below_the_end_refuses_the_start() {
     let fixture = Fixture::with_three();
     let body = entry(2).body;
     let rot = |content: &mut Vec<u8>| {
         let at = content.windows(BODY).position(|bytes| bytes == body.bytes()).expect("entry 2 is there");
-        // Its batch is one block; the header is at the start.
+        // The entry's batch is one block, which starts with the header.
         content[at / ALIGN * ALIGN + 100] ^= 1;
     };
     fixture.disk.borrow_mut().tamper(&segment::path(Path::new("wal"), 1), &mut |content| rot(content));

@@ -1,4 +1,5 @@
-//! Every canary is found: switched on, its finder fails; switched off, it passes. A canary without a finder fails here.
+//! Checks that the tests detect every canary (a deliberate bug that can be switched on). Each canary has a
+//! finder: a test that fails with the canary on and passes with it off. A canary without a finder fails here.
 
 mod disk;
 mod modules;
@@ -20,35 +21,37 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 use table::{BY_WHOLE_NODES, FINDERS, FOUND_AT_HOME};
 
-/// Events of a run that looks for a canary.
+/// The number of events in a run that looks for a canary.
 const EVENTS: u64 = 4000;
-/// So many times the seeds that it typically takes are tried: a bug that is found by one seed in `n` is missed by `20 n` with a chance
-/// of two in a thousand million.
+/// The search tries this many times the typical number of seeds. If one seed in `n` finds a bug, `20 n` seeds
+/// miss it with a probability of 2 in a billion.
 const SEARCH_FACTOR: u64 = 20;
 
 /// How a canary is found.
 enum Finder {
-    /// By random faults in the simulated world: about one seed in `typical` finds it, and the checker of the property says so.
+    /// By random faults in the simulator. About one seed in `typical` violates `property`.
     Seeds { typical: u64, property: &'static str },
-    /// The same in a Raft group that changes its members.
+    /// Like `Seeds`, in a Raft group that changes its members.
     Members { typical: u64, property: &'static str },
-    /// The same in a group of PBFT replicas, some of which may lie.
+    /// Like `Seeds`, in a PBFT group with Byzantine replicas.
     Byzantine { typical: u64, property: &'static str },
-    /// The same in a Paxos group, which may change its members. The seeds are the same for every commit.
+    /// Like `Seeds`, in a Paxos group, which may change its members. The seeds are the same for every commit.
     Ballots { protocol: ProtocolName, members: bool, typical: u64, property: &'static str },
-    /// Likewise, by whole nodes (level 2); where a seed's mixture of faults is too mild, a harsher one.
+    /// Like `Seeds`, with whole nodes (simulation level 2). `harsher` strengthens a seed's mix of faults
+    /// where it is too mild.
     Nodes { typical: u64, property: &'static str, harsher: fn(&mut Swarm) },
     /// By single HoneyBadger epochs of four members under this schedule and these attacks, with the same seeds for every commit.
     Epochs(Strategy, &'static [Attack], &'static str),
-    /// The same in a simulated HoneyBadger group.
+    /// Like `Epochs`, in a simulated HoneyBadger group.
     Scheduled(Strategy, &'static [Attack], &'static str),
-    /// By a story of `tests/scenario`.
+    /// By a scenario in `tests/scenario`.
     Scenario(&'static str),
-    /// By a directed test of a room here in this folder, or by a story of replicas at a table (`tests/pbft/cases.rs`).
+    /// By a directed test of one module in this folder, or by a scripted PBFT scenario
+    /// (`tests/pbft/cases.rs`).
     Directed(&'static str, fn()),
 }
 
-/// Looks for `canary`. Gives back what told of it.
+/// Looks for `canary`, and returns a description of the failure that revealed it.
 fn find(canary: Canary, finder: &Finder) -> Result<String, String> {
     match finder {
         Finder::Seeds { typical, property } => search(canary, seeds(*typical), property, |seed| {
@@ -88,14 +91,14 @@ fn find(canary: Canary, finder: &Finder) -> Result<String, String> {
     }
 }
 
-/// The seeds that a finder may try: others for every commit.
+/// The seeds that a finder may try. They differ for every commit.
 fn seeds(typical: u64) -> std::ops::Range<u64> {
     let first = crate::first_seed();
     first..first + typical * SEARCH_FACTOR
 }
 
-/// Looks for a seed whose run says that `property` does not hold with the canary (or one of several, with " or " between them), and
-/// that all holds without.
+/// Looks for a seed whose run violates `property` with the canary on, and no property with it off. `property`
+/// may list alternatives, separated by " or ".
 fn search(
     canary: Canary,
     mut seeds: impl Iterator<Item = u64>,
@@ -145,7 +148,8 @@ fn every_canary_has_one_finder() {
     assert_eq!(found.len(), FINDERS.len());
 }
 
-/// The hazards of PBFT, B1 to B18, each have a canary that says so; B13 is tentative execution, of which there is none here.
+/// Each of the PBFT hazards B1 to B18 has a canary that names it. The exception is B13, tentative execution,
+/// which is not implemented.
 #[test]
 fn every_hazard_of_pbft_has_a_canary() {
     let is_covered = |number: &u32| {

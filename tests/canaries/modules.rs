@@ -1,4 +1,5 @@
-//! Directed tests of single rooms, for bugs that no run of cores shows: each panics when the room does what its rules forbid.
+//! Directed tests of single modules, for bugs that simulated protocol runs do not reveal. Each panics if the
+//! module breaks one of its rules.
 
 use bytes::Bytes;
 use quorate_consensus::bft::CertificateChain;
@@ -20,7 +21,8 @@ use quorate_store::Store;
 use quorate_store::keyspace::transfer::{ChunkOutcome, Gathering};
 use quorate_store::snapshot::ranges::Indexing;
 
-/// A leader of a later term that lacks a committed entry lies, or a quorum was broken: the entry stays whatever it says.
+/// If a leader of a later term lacks a committed entry, it is faulty or a quorum was violated. The follower
+/// keeps the entry regardless.
 pub fn committed_entries_stay() {
     let members = (1..=3).map(NodeId).collect();
     let setup = Setup { me: NodeId(1), members, options: Options::default(), seed: 1 };
@@ -45,7 +47,8 @@ pub fn committed_entries_stay() {
     assert_eq!(hear(3, 2, 1, 2, &[2]), Some(Term(1)), "a committed entry was replaced");
 }
 
-/// A heartbeat of a new leader comes ahead of its first append: nobody knows yet what of the old leader's entries it has.
+/// A new leader's heartbeat arrives before its first append, so it is not yet known which of the old leader's
+/// entries the new leader has.
 pub fn a_heartbeat_confirms_no_entries() {
     let members = (1..=3).map(NodeId).collect();
     let setup = Setup { me: NodeId(1), members, options: Options::default(), seed: 1 };
@@ -64,7 +67,7 @@ pub fn a_heartbeat_confirms_no_entries() {
     assert_eq!(commit, Slot(1), "committed what the new leader may not have");
 }
 
-/// A recorder between two nodes plays a frame again.
+/// An attacker between two nodes replays a recorded frame.
 pub fn a_frame_opens_once() {
     let keys = || DirectionKeys::derive(&[7; 32], false);
     let (mut sealer, mut opener) = (Sealer::new(NodeId(3), keys()), Opener::new(NodeId(3), keys()));
@@ -75,7 +78,7 @@ pub fn a_frame_opens_once() {
     assert!(opener.open(frame, &mut out).is_err(), "a frame was let in twice");
 }
 
-/// A store and the log that it was made from.
+/// A store and the log that was applied to it.
 struct Fixture {
     store: Store,
     log: Vec<Entry>,
@@ -109,7 +112,7 @@ impl Fixture {
         self.store.apply(&entry, None);
         self.log.push(entry);
     }
-    /// The rest of a snapshot that has begun.
+    /// Completes a snapshot that has begun, and returns its bytes.
     fn snapshot(&mut self) -> Vec<u8> {
         while !self.store.snapshot_step(usize::MAX) {}
         let mut bytes = Vec::new();
@@ -119,7 +122,7 @@ impl Fixture {
         self.store.end_snapshot();
         bytes
     }
-    /// Loads a snapshot; whether it became the state.
+    /// Loads a snapshot, and returns whether it replaced the state.
     fn load(&mut self, id: SnapshotId, bytes: &[u8]) -> bool {
         let mut loading = self.store.loading(id);
         loading.feed(bytes).unwrap();
@@ -127,7 +130,7 @@ impl Fixture {
     }
 }
 
-/// A leader's snapshot may be whole only after the log has brought more.
+/// A leader's snapshot may finish arriving after the log has already advanced past it.
 pub fn an_older_snapshot_changes_nothing() {
     let mut fixture = Fixture::new(4);
     fixture.call(Op::Incr, &[b"n"]);
@@ -139,7 +142,7 @@ pub fn an_older_snapshot_changes_nothing() {
     assert_eq!((fixture.store.applied(), fixture.store.digest()), (Slot(2), digest), "the state went back");
 }
 
-/// A batch whose origin saw no answer comes again, to a replica that began with a snapshot.
+/// A node that got no reply resends its batch, to a replica that started from a snapshot.
 pub fn a_repeated_batch_has_no_effect_after_a_snapshot() {
     let (mut old, mut new) = (Fixture::new(4), Fixture::new(4));
     old.call(Op::Incr, &[b"n"]);
@@ -152,7 +155,8 @@ pub fn a_repeated_batch_has_no_effect_after_a_snapshot() {
     assert_eq!(old.store.digest(), new.store.digest(), "a batch took effect twice");
 }
 
-/// A native client whose answer was lost asks again, a replica that has its state from others among them.
+/// A native client whose reply was lost asks again. One of the replicas that it asks got its state from a
+/// snapshot.
 pub fn the_last_replies_outlive_a_snapshot() {
     let (mut old, mut new) = (Fixture::new(4), Fixture::new(4));
     old.call(Op::Incr, &[b"n"]);
@@ -178,7 +182,8 @@ pub fn the_last_replies_outlive_a_snapshot() {
     assert_eq!(old.store.digest(), new.store.digest(), "whether somebody waits for a reply or not");
 }
 
-/// Writes go on beside a snapshot; whoever loads it applies them from the log.
+/// Writes continue during a snapshot. It must not contain them, because a replica that loads it applies them
+/// from the log.
 pub fn a_snapshot_holds_its_slot_and_nothing_above() {
     let (mut old, mut new) = (Fixture::new(4), Fixture::new(4));
     let keys: Vec<Vec<u8>> = (0..100).map(|n| format!("key{n}").into_bytes()).collect();
@@ -193,7 +198,7 @@ pub fn a_snapshot_holds_its_slot_and_nothing_above() {
     assert_eq!(old.store.digest(), new.store.digest(), "an entry took effect twice");
 }
 
-/// Entries are applied while the digest of a checkpoint is made.
+/// Entries are applied while the digest of a checkpoint is being computed.
 pub fn a_digest_is_of_its_slot_and_nothing_above() {
     let (mut busy, mut quiet) = (Fixture::new(4), Fixture::new(4));
     let keys: Vec<Vec<u8>> = (0..100).map(|n| format!("key{n}").into_bytes()).collect();
@@ -209,7 +214,7 @@ pub fn a_digest_is_of_its_slot_and_nothing_above() {
     assert_eq!(digest, quiet.store.digest(), "a digest of another state");
 }
 
-/// A source offers a state that is whole in itself, and not the one that a quorum has signed.
+/// A peer offers a well-formed state that is not the one that a quorum has signed.
 pub fn a_state_that_nobody_certified_is_not_taken_in() {
     let (mut fixture, mut other) = (Fixture::new(4), Fixture::new(4));
     fixture.call(Op::Incr, &[b"n"]);
@@ -230,7 +235,7 @@ pub fn a_state_that_nobody_certified_is_not_taken_in() {
     assert!(matches!(took, ChunkOutcome::Poisoned(_)), "a liar's state is taken in: {took:?}");
 }
 
-/// Two replicas may come to one state by different ways: one through a snapshot, say.
+/// Two replicas may reach the same state in different ways, for example one of them through a snapshot.
 pub fn equal_states_have_equal_digests() {
     let (mut up, mut down) = (Fixture::new(1), Fixture::new(1));
     // A bucket keeps records in the order of their insertion only if their hashes collide, as those of these two keys do.
@@ -242,7 +247,7 @@ pub fn equal_states_have_equal_digests() {
     assert_eq!(up.store.digest(), down.store.digest(), "equal states, different digests");
 }
 
-/// A native client of four replicas that reads beside the log.
+/// A native client of four replicas, with fast reads (reads that bypass the log).
 fn client() -> Core {
     let (me, within) = (NodeId(64), std::time::Duration::from_secs(1));
     let (fast_reads, auth, retry_after) = (true, Auth::Sign, within);
@@ -275,8 +280,8 @@ fn reply(lane: u8, sequence: u64, epoch: u64, text: String) -> forward::Message 
     forward::Message::Replied(Reply { boot: 1, lane, sequence, leader, epoch, digest: body.digest(), body })
 }
 
-/// One that has left, one that is slow and a liar may say of an epoch that is over what a quorum of the next has acknowledged since. What
-/// makes it a stale read is that the words of two epochs are counted together.
+/// A removed member, a slow member and a Byzantine member may all return a value that a quorum of the next
+/// epoch has since overwritten. Counting the replies of two epochs together would then give a stale read.
 pub fn a_client_counts_replies_of_one_epoch_only() {
     let mut core = client();
     reads(&mut core);
@@ -286,8 +291,8 @@ pub fn a_client_counts_replies_of_one_epoch_only() {
     assert!(core.answers.is_empty(), "two of one epoch and one of the next are no quorum of either");
 }
 
-/// The key is written all the time and replicas are not equally far: no three ever have the same in their stores. What is ordered they
-/// answer alike.
+/// The key is written continuously and the replicas lag by different amounts, so no three ever return the
+/// same value to a fast read. They do agree on a read that is ordered through the log.
 pub fn a_read_on_which_no_quorum_agrees_is_answered() {
     let (mut core, mut now) = (client(), Instant::ZERO);
     reads(&mut core);
@@ -298,7 +303,7 @@ pub fn a_read_on_which_no_quorum_agrees_is_answered() {
                 Any::Forward(forward::Message::Read { lane, id, .. }) => {
                     core.receive(now, to, reply(lane, id, 0, format!(":{}\r\n", to.0)));
                 }
-                // The primary has it ordered, and all reply.
+                // The primary orders the read, and all replicas reply.
                 Any::Forward(forward::Message::Batch { batch, .. }) => {
                     for from in (1..=4).map(NodeId) {
                         core.receive(now, from, reply(batch.origin.lane, batch.sequence, 0, ":5\r\n".into()));
@@ -312,7 +317,7 @@ pub fn a_read_on_which_no_quorum_agrees_is_answered() {
     assert!(matches!(core.answers[..], [Answer::Read { .. }]), "it waits for ever: {:?}", core.answers);
 }
 
-/// A client that reads beside the log sees what was acknowledged before, in every run of the world of clients.
+/// In every simulated run with native clients, a fast read sees all writes that were acknowledged before it.
 pub fn fast_reads_are_never_stale() {
     for seed in 1..=40 {
         if let Err(why) = quorate_sim::native_clients::run(seed, true) {

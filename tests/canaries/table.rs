@@ -1,5 +1,5 @@
-//! Which canary is found how. How many seeds it typically takes was counted over 100 to 2,000 seeds, and over 16 to 60 for `Members`
-//! and `Ballots`.
+//! The finder of each canary. The typical numbers of seeds were measured over 100 to 2,000 seeds, and over 16
+//! to 60 for `Members` and `Ballots`.
 
 use super::Finder::{self, Ballots, Byzantine, Directed, Epochs, Members, Nodes, Scenario, Scheduled, Seeds};
 use super::{disk, modules};
@@ -14,7 +14,7 @@ use quorate_sim::asynchronous::Strategy;
 use quorate_sim::full::{Swarm, World};
 use quorate_sim::{absences, operations, reads, regions, restores};
 
-/// A room test and its name.
+/// A directed test of one module, with its name.
 macro_rules! directed {
     ($module:ident::$name:ident) => {
         Directed(concat!(stringify!($module), "::", stringify!($name)), $module::$name)
@@ -184,7 +184,7 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::RestoreSwitchesEarly, directed!(restores::calm_restore)),
 ];
 
-/// Found by whole nodes too (level 2). Counted over 100 to 250 seeds.
+/// Canaries that the simulation of whole nodes (level 2) finds too. Measured over 100 to 250 seeds.
 pub const BY_WHOLE_NODES: &[(Canary, Finder)] = &[
     (Canary::SyncSkipped, Nodes { typical: 2, property: "sound nodes start", harsher: |_| () }),
     (Canary::WriteErrorIgnored, Nodes { typical: 12, property: "sound nodes start", harsher: |_| () }),
@@ -202,15 +202,15 @@ fn rolls_back(swarm: &mut Swarm) {
     (swarm.rollback, swarm.crash) = (1000, 200);
 }
 
-/// What a torn batch that passes for a whole one breaks.
+/// The properties that are violated if a torn batch is accepted as complete.
 const TORN: &str = "state machine safety or linearizability or sound nodes start";
 
-/// Nodes come back often, and what they read of their files comes in parts.
+/// Nodes restart often, and their file reads return short counts.
 fn stutters(swarm: &mut Swarm) {
     (swarm.crash, swarm.driver_options.short_transfers) = (200, 300);
 }
 
-/// Power is lost again and again, in the midst of long writes.
+/// Power is lost repeatedly during long writes.
 fn loses_power(swarm: &mut Swarm) {
     (swarm.crash, swarm.power_of_ten, swarm.ballast, swarm.write_us) = (800, 10, 1000, 20_000);
 }

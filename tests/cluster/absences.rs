@@ -1,10 +1,12 @@
-//! A node is down with writes that only it has, while the operator removes it, resizes a class or drops one.
+//! A node is down with writes that no other node has, while the operator removes it, resizes a class or drops
+//! a class.
 
 use super::harness::{Client, Cluster, Reply, await_true};
 
 const CART: &str = "name = 'cart'\nprotocol = 'eventual'\nprefix = 'cart:'\npartitions = 2";
 
-/// Lets the last node take these writes while all others are down. It is then down itself, and they run. Returns the replies.
+/// Sends these writes to the last node while all others are down, then stops it and starts the others.
+/// Returns the replies.
 fn write_alone(cluster: &mut Cluster, lines: &[&str]) -> Vec<Reply> {
     let last = cluster.nodes.len();
     let mut client = cluster.client(last);

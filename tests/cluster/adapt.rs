@@ -206,7 +206,7 @@ fn a_permitted_class_runs_honeybadger_while_primaries_fail_and_returns_when_calm
 
 #[cfg(feature = "byzantine")]
 #[test]
-fn a_permitted_raft_class_runs_pbft_once_a_node_is_convicted() {
+fn a_permitted_raft_class_runs_pbft_once_a_node_is_proven_faulty() {
     let cluster = super::healing::with_proven_fault(|flags| {
         let cluster =
             Cluster::init_flags("adapt-threat", 4, &["--protocol", "pbft", "--group", "chat:raft:chat:"]);

@@ -512,7 +512,7 @@ fn the_keys_of_a_class_without_a_quorum_and_of_a_removed_node_are_saved() {
     cluster.ctl_ok("groups create --name pair --protocol raft --prefix p: --partitions 2 --replicas 1");
     json(here, "import --from pair.rdb --config node-1.toml");
     assert_eq!(cluster.served(1, "MGET p:a p:b p:c"), Reply::bulks(&["v"; 3]));
-    // The partitions now lie on different nodes.
+    // The partitions are now on different nodes.
     cluster.ctl_ok("groups drop --name e");
     assert_eq!(json(here, "export --config node-1.toml --to all.rdb")["keys"], 4);
 

@@ -1,4 +1,5 @@
-//! The small form of the bench harness: a cluster of its own under load, and a report with the names that scripts rely on.
+//! Short runs of `quorate bench`: it starts its own cluster, applies load, and writes a report with the field
+//! names that scripts rely on.
 
 mod modes;
 mod running;
@@ -7,14 +8,15 @@ use super::harness::{Cluster, Reply, Run, has, quorate, quorate_in};
 use std::path::Path;
 use std::process::Command;
 
-/// Runs `quorate` with these arguments to its end, in the cluster's directory: what it reports.
+/// Runs `quorate` with these arguments in the cluster's directory, and returns its JSON report.
 pub(super) fn bench(turn: &Cluster, args: &str) -> serde_json::Value {
     quorate_in(&turn.dir, args).json()
 }
 
 #[test]
 fn a_bench_starts_its_own_cluster_and_reports() {
-    // Held so that few other nodes run meanwhile.
+    // This cluster is never started. It reserves a share of the machine, so that few other nodes run
+    // meanwhile.
     let turn = Cluster::init("bench", 1);
     let args = "bench --nodes 3 --duration 2s --warm-up 1s --results results -o json";
     let report = bench(&turn, args);
@@ -68,7 +70,7 @@ fn a_bench_reports_each_thread_and_names_the_busiest() {
     );
 }
 
-/// The histograms that it wrote say the same to a reader that shares no line with their writer.
+/// Checks that an independent decoder reads the same values from the histogram files.
 fn decode_elsewhere(results: &Path) {
     if !has("python3") {
         return crate::skip("python3 is not installed");

@@ -1,5 +1,7 @@
-//! PBFT groups of real processes of which as many nodes lie as the group bears (`start --byzantine`), while verified load runs through
-//! the others: what is acknowledged stays, histories are linearizable, work goes on, and where a lie leaves proof the liar is named.
+//! PBFT clusters of real processes with up to `f` Byzantine nodes (`start --byzantine`), under verified load
+//! through the correct nodes. The tests check that acknowledged writes survive, that histories are
+//! linearizable, that the cluster makes progress, and that an attacker is identified if its attack leaves
+//! proof.
 
 use super::harness::{Cluster, Run, await_some, await_true, quorate, quorate_in};
 use super::load::Load;
@@ -12,24 +14,24 @@ use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
-/// Writes after a fault that show that it is overcome.
+/// The number of writes after a fault that shows that the cluster has recovered.
 const ENOUGH: usize = 200;
-/// Those of each client among them.
+/// The number of those writes that each client must contribute.
 const EACH: usize = 5;
 
-/// Nothing that these say is false, and yet they cost a primary its place.
+/// Attacks that send no false message, but still get a primary replaced.
 const REPLACED: [Attack; 3] = [Attack::Silent, Attack::Slow, Attack::Unfair];
 
-/// The most memory that a correct node ever needs here, whatever liars say.
+/// The most memory that a correct node may use in these tests, whatever the attackers send.
 const MEMORY_MAX: usize = 52 << 20;
 
-/// So many nodes take load at most: more clients would take the time of a small machine from sixteen nodes.
+/// At most this many nodes get load. More clients would starve sixteen nodes of CPU time on a small machine.
 const LOADED_MAX: usize = 6;
 
-/// Groups that bear one, two and five liars.
+/// The sizes of groups that tolerate one, two and five Byzantine nodes.
 const SIZES: [usize; 3] = [4, 7, 16];
 
-/// A group whose `attackers` are ready to play these attacks in turn.
+/// Starts a cluster whose `attackers` are ready to run these attacks one after another.
 fn start(name: &str, nodes: usize, attackers: &[usize], attacks: &[Attack], seed: u64) -> Cluster {
     start_all(Cluster::init_pbft(&format!("{name}-{nodes}"), nodes, 0), attackers, attacks, seed)
 }
@@ -44,13 +46,13 @@ fn start_all(mut cluster: Cluster, attackers: &[usize], attacks: &[Attack], seed
     cluster.elected()
 }
 
-/// Whether a node accuses another of this misdeed.
+/// Whether `node` has counted a protocol violation of this kind by the node `of`.
 fn accuses(cluster: &Cluster, node: usize, of: usize, kind: &str) -> bool {
     let series = cluster.series(node, "faults_total", &format!("peer=\"{of}\",kind=\"{kind}\""));
     series.expect("the node answers").iter().any(|count| 0.0 < *count)
 }
 
-/// Against whom a node holds proof.
+/// The nodes against which `node` holds proof.
 fn proven_faulty(cluster: &Cluster, node: usize) -> BTreeSet<usize> {
     let (_, text) = cluster.http_get(node, "/metrics").expect("the service plane answers");
     let lines =
@@ -59,7 +61,7 @@ fn proven_faulty(cluster: &Cluster, node: usize) -> BTreeSet<usize> {
     peers.map(|peer| peer.and_then(|peer| peer.parse().ok()).expect("a node")).collect()
 }
 
-/// A group of whose nodes some lie, under load through the others.
+/// A cluster with some Byzantine nodes, under load through the correct ones.
 struct AttackedCluster {
     cluster: Cluster,
     load: Load,
@@ -78,7 +80,8 @@ impl AttackedCluster {
         self.attackers.iter().map(|attacker| self.cluster.count(*attacker, "lies_total")).sum()
     }
 
-    /// The liars play their next attack until the others have overcome it, and are honest again. In the midst of it `meanwhile` happens.
+    /// The attackers run their next attack until the cluster has recovered, and then behave correctly again.
+    /// `meanwhile` runs during the attack.
     fn endure(&self, attack: Attack, meanwhile: impl FnOnce(&Cluster)) {
         let (nodes, before) = (self.cluster.nodes.len(), self.faulty_actions());
         let fault = self.load.fault(&format!("{} by {} of {nodes}", attack.name(), self.attackers.len()));
@@ -87,7 +90,8 @@ impl AttackedCluster {
         fault.recovered(ENOUGH);
         let has_attacked = || before < self.faulty_actions();
         await_true(has_attacked, || format!("{} is played", attack.name()));
-        // The others may have written all that before the first lie; and nobody's clients are left out.
+        // The writes so far may all precede the first faulty action. This also checks that no client is
+        // starved.
         self.load.await_each(EACH);
         let fault =
             self.load.fault(&format!("{} by {} of {nodes} ends", attack.name(), self.attackers.len()));
@@ -95,7 +99,8 @@ impl AttackedCluster {
         fault.recovered(ENOUGH);
     }
 
-    /// The same while the first of them leads: only a primary has these lies to tell, and a pause of the machine may have cost it its view.
+    /// Like `endure`, but first makes sure that the first attacker is the primary. Only a primary can run
+    /// these attacks, and a stall of the machine may have caused a view change.
     fn endure_primary(&self, attack: Attack) {
         let attacker = self.attackers[0];
         until_other_views(attacker, |cluster| cluster.await_leader() == attacker)(&self.cluster);
@@ -107,7 +112,7 @@ impl AttackedCluster {
         });
     }
 
-    /// Every correct node holds proof against this liar.
+    /// Waits until every correct node holds proof against this attacker.
     fn await_proof(&self, attacker: usize) {
         for node in self.correct() {
             let known = || proven_faulty(&self.cluster, node).contains(&attacker);
@@ -119,7 +124,8 @@ impl AttackedCluster {
         self.cluster.running().into_iter().filter(|node| !self.attackers.contains(node))
     }
 
-    /// Nobody but liars is accused, and all proof holds by the keys of the configuration.
+    /// Checks that only attackers are accused, and that every proof verifies with the keys in the
+    /// configuration.
     fn end(self) {
         for node in self.correct() {
             let mut accused = proven_faulty(&self.cluster, node);
@@ -135,7 +141,7 @@ impl AttackedCluster {
     }
 }
 
-/// So many nodes whose first primary plays an attack.
+/// A cluster of `nodes` nodes whose first primary runs an attack.
 fn primary_of(nodes: usize, attack: Attack, seed: u64) -> AttackedCluster {
     let cluster = start(attack.name(), nodes, &[1], &[attack], seed);
     let attacked = AttackedCluster::begin(cluster, &[1]);
@@ -158,7 +164,7 @@ fn full_tier_a_primary_that_says_nothing_to_some() {
 }
 
 #[test]
-fn a_primary_of_four_that_equivocates_is_convicted() {
+fn a_primary_of_four_that_equivocates_is_proven_faulty() {
     let attacked = primary_of(4, Attack::Equivocating, 1);
     attacked.await_proof(1);
     attacked.end();
@@ -167,7 +173,7 @@ fn a_primary_of_four_that_equivocates_is_convicted() {
 #[test]
 fn full_tier_a_primary_that_is_slow() {
     for nodes in SIZES {
-        // With this seed by 0.8 of the time-out.
+        // With this seed the delay is 0.8 of the timeout.
         primary_of(nodes, Attack::Slow, 3).end();
     }
 }
@@ -175,7 +181,7 @@ fn full_tier_a_primary_that_is_slow() {
 #[test]
 fn full_tier_a_primary_that_is_unfair() {
     for nodes in SIZES {
-        // With this seed one of the others is never heard.
+        // With this seed the primary always ignores one of the other nodes.
         primary_of(nodes, Attack::Unfair, 2).end();
     }
 }
@@ -194,7 +200,7 @@ fn full_tier_a_primary_whose_messages_are_a_little_wrong() {
     }
 }
 
-/// Four tell each other their votes, unless they are told otherwise.
+/// By default a group of four broadcasts its votes, so this test turns on vote collection.
 #[test]
 fn a_backup_of_four_that_spoils_collected_votes() {
     let cluster = Cluster::init_pbft("spoiling", 4, 0);
@@ -204,21 +210,21 @@ fn a_backup_of_four_that_spoils_collected_votes() {
     attacked.end();
 }
 
-/// None of these costs the primary its place, so one group endures them all.
+/// None of these attacks gets the primary replaced, so one cluster can run them all.
 #[test]
-fn a_node_of_four_that_lies_in_many_ways_in_turn() {
+fn a_node_of_four_runs_many_attacks_in_turn() {
     use Attack::{FalseCheckpoints, FalseDecisions, Flooding, Greedy, Replaying, SmallBatches, TwoFaced};
     let attacks = [SmallBatches, TwoFaced, Replaying, Flooding, Greedy, FalseDecisions, FalseCheckpoints];
     let attacked = AttackedCluster::begin(start("in-turn", 4, &[1], &attacks, 1), &[1]);
     attacked.endure_primary(SmallBatches);
     attacks[1..6].iter().for_each(|attack| attacked.endure(*attack, |_| ()));
-    // Checkpoints are rare: the lie lasts until there was one.
+    // Checkpoints are rare, so the attack continues until one has been taken.
     attacked.endure(FalseCheckpoints, |_| attacked.await_proof(1));
     attacked.end();
 }
 
-/// Whoever leads stands still, one after another, until `done`. (With one of four standing still and one that lies nobody is a quorum: each
-/// is needed again.)
+/// Pauses and resumes each primary in turn until `done`. Each must be resumed, because a group of four with
+/// one paused and one Byzantine node has no quorum.
 fn until_other_views(attacker: usize, done: impl Fn(&Cluster) -> bool) -> impl FnOnce(&Cluster) {
     move |cluster| {
         while !done(cluster) {
@@ -236,10 +242,11 @@ fn until_other_views(attacker: usize, done: impl Fn(&Cluster) -> bool) -> impl F
 }
 
 #[test]
-fn full_tier_a_new_primary_that_leaves_out_what_binds_it_is_convicted() {
+fn full_tier_a_new_primary_that_omits_prepared_values_is_proven_faulty() {
     for nodes in SIZES {
         let attacked = AttackedCluster::begin(start("omits", nodes, &[2], &[Attack::OmitsPrepared], 1), &[2]);
-        // On a busy machine the others may have left its view before they hear how it is to begin: then it lies again in its next one.
+        // On a busy machine the others may leave the attacker's view before its NEW-VIEW arrives. It then
+        // attacks again in its next view.
         attacked.endure(
             Attack::OmitsPrepared,
             until_other_views(2, |cluster| proven_faulty(cluster, 3).contains(&2)),
@@ -250,7 +257,7 @@ fn full_tier_a_new_primary_that_leaves_out_what_binds_it_is_convicted() {
 }
 
 #[test]
-fn full_tier_a_node_whose_view_changes_lie() {
+fn full_tier_a_node_that_sends_false_view_changes() {
     for nodes in SIZES {
         let attacked =
             AttackedCluster::begin(start("changes", nodes, &[3], &[Attack::FalseChanges], 1), &[3]);
@@ -261,15 +268,16 @@ fn full_tier_a_node_whose_view_changes_lie() {
 }
 
 #[test]
-fn full_tier_a_primary_of_seven_that_equivocates_with_an_accomplice_is_convicted() {
+fn full_tier_a_primary_of_seven_that_equivocates_with_an_accomplice_is_proven_faulty() {
     let attacked = AttackedCluster::begin(start("seven", 7, &[1, 2], &[Attack::Equivocating], 1), &[1, 2]);
     attacked.endure_primary(Attack::Equivocating);
     attacked.await_proof(1);
     attacked.end();
 }
 
-/// The first primary makes small batches, then equivocates and is convicted. Nobody follows it any more, so the other attacks it plays as a
-/// backup. Votes go by way of the primary here: there is something to spoil.
+/// The first primary sends small batches, then equivocates and is proven faulty. It cannot lead after that,
+/// so it runs the other attacks as a backup. The primary collects the votes in groups of this size, which
+/// gives the attack on collected votes a target.
 fn primary_then_backup(name: &str, nodes: usize) {
     use Attack::{
         Equivocating, FalseCheckpoints, FalseDecisions, Flooding, ForgedRequests, Greedy, Mutating, Omitting,
@@ -287,8 +295,8 @@ fn primary_then_backup(name: &str, nodes: usize) {
 }
 
 #[test]
-fn full_tier_a_primary_of_sixteen_that_floods_is_barred_and_replaced() {
-    // With this seed it floods very much.
+fn full_tier_a_primary_of_sixteen_that_floods_is_blocked_and_replaced() {
+    // With this seed the flood is very heavy.
     let attacked = AttackedCluster::begin(start("barred", 16, &[1], &[Attack::Flooding], 2), &[1]);
     attacked.endure(Attack::Flooding, |cluster| {
         let is_blocked = || attacked.correct().any(|node| accuses(cluster, node, 1, "Floods"));
@@ -299,16 +307,17 @@ fn full_tier_a_primary_of_sixteen_that_floods_is_barred_and_replaced() {
 }
 
 #[test]
-fn full_tier_a_node_of_seven_that_lies_in_many_ways_in_turn() {
+fn full_tier_a_node_of_seven_runs_many_attacks_in_turn() {
     primary_then_backup("seven-in-turn", 7);
 }
 
 #[test]
-fn full_tier_a_node_of_sixteen_that_lies_in_many_ways_in_turn() {
+fn full_tier_a_node_of_sixteen_runs_many_attacks_in_turn() {
     primary_then_backup("sixteen-in-turn", 16);
 }
 
-/// Who has lost its state comes back as another node: its old name stands for what it has said. It asks the liar first.
+/// A node that has lost its state returns with a new id, because its old id is bound by the votes that it has
+/// sent. It asks the attacker for the state first.
 #[test]
 fn full_tier_a_node_without_its_state_is_not_poisoned() {
     replace_the_last_beside_a_poisoner(4);
@@ -320,14 +329,14 @@ fn full_tier_a_node_of_seven_or_sixteen_without_its_state_is_not_poisoned() {
 }
 
 fn replace_the_last_beside_a_poisoner(nodes: usize) {
-    // With this seed the lie is a flipped bit in every piece.
+    // With this seed the attacker flips a bit in every chunk.
     let cluster = start("poisoned", nodes, &[1], &[Attack::PoisonedState], 7);
     let mut attacked = AttackedCluster::begin(cluster, &[1]);
-    // Who has all values since the beginning gives these, and no state.
+    // A replica that still has every entry since the beginning sends those entries instead of a snapshot.
     let cached = Options::default().cache_entries_max as u64;
     let commit = || attacked.cluster.count(2, "commit_slot");
     while (1..nodes).any(|node| attacked.cluster.count(node, "log_floor_slot") <= cached) {
-        // Step by step: sixteen need a minute for all of it.
+        // Waits in steps, because sixteen nodes need a minute in total.
         let slot = commit() + Options::default().checkpoint_every;
         assert!(slot < 16 * cached, "logs never begin after slot {cached}");
         await_true(|| slot <= commit(), || format!("slot {slot} is decided"));
@@ -346,14 +355,15 @@ fn replace_the_last_beside_a_poisoner(nodes: usize) {
     attacked.end();
 }
 
-/// A native client, and nodes that verify for theirs, believe what `f + 1` stores replied.
+/// A native client, and a node that verifies replies for its clients, accept only a reply that `f + 1`
+/// replicas have sent.
 #[test]
-fn a_node_that_lies_about_replies_is_believed_by_nobody() {
+fn false_replies_are_never_accepted() {
     endure_false_replies(&SIZES[..1]);
 }
 
 #[test]
-fn full_tier_a_node_of_seven_or_sixteen_that_lies_about_replies_is_believed_by_nobody() {
+fn full_tier_false_replies_are_never_accepted_with_seven_or_sixteen_nodes() {
     endure_false_replies(&SIZES[1..]);
 }
 
@@ -361,7 +371,8 @@ fn endure_false_replies(sizes: &[usize]) {
     for &nodes in sizes {
         let cluster = Cluster::init_pbft(&format!("false-replies-{nodes}"), nodes, 1);
         cluster.set_all("group", "verify", true);
-        // With this seed the unfair one hears late of whoever asks it first, be it the native client or a node.
+        // With this seed the unfair primary delays the first sender that it hears from, whether that is the
+        // native client or a node.
         let attacks = [Attack::FalseReplies, Attack::Unfair, Attack::Silent];
         let cluster = start_all(cluster, &[1], &attacks, 1);
         let (_clients, mut places) = native(&cluster, &[64]);
@@ -374,15 +385,16 @@ fn endure_false_replies(sizes: &[usize]) {
     }
 }
 
-/// The attack of Berger, Reiser and Bessani (SRDS 2021). Clients that read beside the log wait for a quorum's replies to their writes, too.
-/// The primary says nothing to them, nor to one of the others: no write is answered before that one has learnt from the rest what is decided.
+/// The attack of Berger, Reiser and Bessani (SRDS 2021). Clients with fast reads also wait for a quorum of
+/// replies to their writes. The primary sends nothing to the clients or to one backup, so no write completes
+/// until that backup has learnt the decision from the others.
 #[test]
 fn full_tier_a_primary_of_four_that_leaves_out_a_replica_on_whose_replies_clients_wait() {
     let cluster = Cluster::init_pbft("left-out", 4, 2);
     for node in 1..=4 {
         ["verify", "fast_reads"].iter().for_each(|key| cluster.set(node, "group", key, true));
     }
-    // With this seed it is node 2 that hears nothing.
+    // With this seed the omitted backup is node 2.
     let cluster = start_all(cluster, &[1], &[Attack::Omitting], 2);
     let (_clients, places) = native(&cluster, &[64, 65]);
     let load = Load::at(places);
@@ -393,7 +405,7 @@ fn full_tier_a_primary_of_four_that_leaves_out_a_replica_on_whose_replies_client
 }
 
 #[test]
-fn who_may_not_lie_does_not_start() {
+fn a_node_refuses_to_start_with_attacks_that_are_not_allowed() {
     let cluster = Cluster::init("honest", 4);
     let refused = |more: &[&str]| {
         let (code, _, stderr) = cluster.configured(1, "start").args(more).run();
@@ -405,12 +417,12 @@ fn who_may_not_lie_does_not_start() {
 }
 
 #[test]
-fn full_tier_a_bench_says_what_a_group_still_does_while_one_lies() {
-    // The bench has nodes of its own; this holds their place.
+fn full_tier_a_bench_reports_the_throughput_under_an_attack() {
+    // The bench starts its own nodes. This cluster only reserves their share of the machine.
     let _turn = Cluster::init("bench-attack", 4);
     let mut command = quorate();
     command.args(["bench", "-o", "json", "--no-results", "--attack", "equivocating", "--nodes", "4"]);
-    // No disk that stands still for seconds is to take its part.
+    // Durability is off, so that a disk that stalls for seconds cannot affect the result.
     command.args(["-c", "4", "-P", "4", "-t", "9s", "--warm-up", "500ms", "--durability", "none"]);
     let report = command.json();
     let endured = &report["endured"];
@@ -453,10 +465,9 @@ fn full_tier_a_bench_of_several_attacks_tells_of_each_before_the_next() {
     assert_eq!((lines.next(), bench.wait().expect("it ends").code()), (None, Some(1)));
 }
 
-/// What it signs then names an epoch of which no configuration knows.
+/// The attacker's signed messages then name an epoch that is in no configuration file.
 #[test]
-fn full_tier_a_primary_that_lies_after_the_members_have_changed_is_convicted_by_what_follows_from_the_first()
-{
+fn full_tier_a_proof_from_a_later_epoch_verifies_from_the_initial_members() {
     let cluster = start("equivocating-later", 4, &[1], &[Attack::Equivocating], 41);
     change(&cluster, &["keys", "rotate", "--id", "3"]);
     cluster.await_all();

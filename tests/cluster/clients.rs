@@ -6,7 +6,7 @@ mod transactions;
 use super::harness::{Cluster, Run, has};
 use std::process::Command;
 
-/// The smallest group of each protocol that bears a fault. They run one after another.
+/// The smallest cluster of each protocol that tolerates one fault. They run one after another.
 const GROUPS: [fn(&str) -> Cluster; 2] =
     [|name| Cluster::init(name, 3), |name| Cluster::init_pbft(&format!("{name}-pbft"), 4, 0)];
 
@@ -62,7 +62,7 @@ fn try_redis_py(cluster: &Cluster) {
     for (_, host, port) in leader_and_follower(cluster) {
         let said = Command::new("python3").args([script, &host, &port]).succeed();
         assert!(said.contains("all asserted"), "{said}");
-        // What could not be asserted is said where whoever runs the tests sees it.
+        // Prints the checks that the script had to skip.
         said.lines().filter(|line| line.contains("is not tested")).for_each(|line| eprintln!("{line}"));
     }
 }

@@ -1,17 +1,18 @@
-//! Wrong wall clocks: reads stay right, all nodes agree on every expiry, and time neither leaps nor stands still.
+//! Wrong wall clocks: reads stay correct, all nodes agree on every expiry, and the cluster's time neither
+//! jumps nor stops.
 
 use super::harness::{Cluster, Reply, Run, await_some, await_true};
 use super::load::Load;
 
-/// Writes after a fault that show that it is overcome.
+/// The number of writes after a fault that shows that the cluster has recovered.
 const ENOUGH: usize = 200;
 
 fn ask(cluster: &Cluster, node: usize, argv: &[&str]) -> Reply {
-    // A refusal or an unknown outcome is asked again: what is asked here may happen twice.
+    // Retries after a refusal or an unknown outcome. These commands may safely run twice.
     cluster.ask_until(node, argv, |reply| !reply.is_error(""))
 }
 
-/// What all nodes say, which must be the same.
+/// Runs a command on every node, checks that the replies are equal, and returns one.
 fn all_say(cluster: &Cluster, argv: &[&str]) -> Reply {
     let said: Vec<Reply> = cluster.running().into_iter().map(|node| ask(cluster, node, argv)).collect();
     assert!(said.iter().all(|reply| *reply == said[0]), "{argv:?}: {said:?}");
@@ -21,7 +22,7 @@ fn all_say(cluster: &Cluster, argv: &[&str]) -> Reply {
 fn await_gone(cluster: &Cluster, key: &str) {
     let gone = || ask(cluster, 1, &["GET", key]) == Reply::Bulk(None);
     await_true(gone, || format!("{key} expires"));
-    // Once gone it is gone for everybody, whatever their clocks say.
+    // Once the key has expired, it has expired on every node, whatever their clocks show.
     assert_eq!(all_say(cluster, &["EXISTS", key]), Reply::Integer(0));
 }
 

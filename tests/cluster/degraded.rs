@@ -1,4 +1,4 @@
-//! What a node offers during a partition: the sides, degrading reads and queued writes.
+//! What a node offers during a network split: its view of the sides, degraded reads and queued writes.
 
 use super::harness::{Client, Cluster, Reply, Run, await_some, await_true};
 use super::root::Network;

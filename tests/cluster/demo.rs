@@ -1,4 +1,4 @@
-//! `quorate demo`: a whole cluster to be tried and thrown away. What it says is taken at its word.
+//! `quorate demo`, which starts a throwaway cluster. The tests run the commands that it suggests.
 
 use super::harness::{Client, Cluster, Reply, await_some, free_base, http_get, quorate};
 use quorate_bench::launch::Process;
@@ -6,19 +6,19 @@ use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::Stdio;
 
-/// It ends with the test, also with one that fails; its nodes end with it.
+/// Starts the demo. It and its nodes end with the test, even if the test fails.
 fn spawn(line: &str) -> Process {
     let mut command = quorate();
     command.args(line.split(' ')).stdin(Stdio::null()).stderr(Stdio::null());
     Process::spawn(command).expect("quorate runs")
 }
 
-/// Types a line `redis-cli -p PORT COMMAND...` that the demonstration proposes.
+/// Runs a line `redis-cli -p PORT COMMAND...` that the demo suggests.
 fn type_in(line: &str) -> Reply {
     let words: Vec<&str> = line.split_whitespace().collect();
     let ["redis-cli", "-p", port, command @ ..] = &words[..] else { panic!("{line}") };
     let reply = || Client::connect(&format!("127.0.0.1:{port}")).ok()?.command(command).ok();
-    // The first primary may still be on its way.
+    // The first primary may not be ready yet.
     await_some(
         || reply().filter(|reply| !matches!(reply, Reply::Error(_))),
         || format!("{line}: {:?}", reply()),
@@ -26,8 +26,9 @@ fn type_in(line: &str) -> Reply {
 }
 
 #[test]
-fn a_demonstration_of_pbft_does_what_it_says_and_leaves_nothing() {
-    // Held so that few other nodes run meanwhile.
+fn a_pbft_demo_does_what_it_says_and_cleans_up() {
+    // This cluster is never started. It reserves a share of the machine, so that few other nodes run
+    // meanwhile.
     let _turn = Cluster::init("demo", 1);
     let port = free_base(4);
     let mut demo =
@@ -92,7 +93,7 @@ fn chaos_injects_each_fault_under_load_and_stops_in_order_while_a_node_is_paused
 }
 
 #[test]
-fn the_nodes_of_a_demonstration_ignore_the_addresses_of_the_container_image() {
+fn demo_nodes_ignore_the_addresses_of_the_container_image() {
     let (base, mut command) = (free_base(3), quorate());
     command
         .args(["demo", "--nodes", "3", "--base-port", &base.to_string()])

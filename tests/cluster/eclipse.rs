@@ -1,4 +1,4 @@
-//! Strangers that hold connections to the peer port, or handshakes that they never finish.
+//! Unauthenticated connections that occupy the peer port, idle or with handshakes that never finish.
 
 use super::harness::{Cluster, Reply, await_true};
 use quorate_core::base::NodeId;
@@ -12,7 +12,7 @@ use std::os::fd::FromRawFd;
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::Duration;
 
-/// More than a node has places for.
+/// More connections than a node keeps open before authentication.
 const FLOOD: usize = 150;
 
 /// The last byte of the source address of each connection.
@@ -43,7 +43,7 @@ fn connect_from(target: SocketAddrV4, host: u8) -> Option<TcpStream> {
     }
 }
 
-/// Node 3 with its own key, or a stranger that knows everything but that key.
+/// The identity of node 3 with its own key, or that of a non-member that knows everything except that key.
 fn identity(cluster: &Cluster, is_member: bool) -> Identity {
     let config = Layers::from_file(&cluster.config_path(3)).unwrap().resolve().unwrap();
     let own = std::fs::read_to_string(&config.node.key_file).unwrap();
@@ -109,7 +109,7 @@ fn stalled(target: SocketAddrV4, non_member: &Identity, host: u8, rounds: usize)
 }
 
 #[test]
-fn a_flood_of_strangers_does_not_displace_a_members_slow_handshake() {
+fn an_unauthenticated_flood_does_not_displace_a_members_slow_handshake() {
     let mut cluster = Cluster::init("eclipse-slow", 3).alone();
     cluster.start_node(1);
     let (member, non_member) = (identity(&cluster, true), identity(&cluster, false));
@@ -138,7 +138,7 @@ fn a_flood_of_strangers_does_not_displace_a_members_slow_handshake() {
 }
 
 #[test]
-fn a_quorum_forms_while_strangers_keep_the_peer_port_full() {
+fn a_quorum_forms_while_unauthenticated_connections_fill_the_peer_port() {
     let mut cluster = Cluster::init("eclipse-quorum", 3).with_long_timeouts();
     cluster.start_node(1);
     let (non_member, target) = (identity(&cluster, false), peer_port(&cluster));

@@ -95,7 +95,7 @@ impl Script {
         script.add("FT.CREATE @#index PREFIX 1 @doc: SCHEMA #schema TEXT", "FT.DROPINDEX @#index");
         script.add("", "EVAL redis.call('SET',KEYS[1],'#script') 1 @scripted; DEL @scripted");
         script.add("SET @#watched 1", "WATCH @#watched; UNWATCH; DEL @#watched");
-        // Some of these keys lie in different partitions.
+        // Some of these keys are in different partitions.
         script.add("MSET @m1 #many @m2 #many @m3 #many", "MULTI; GETDEL @m1; GETDEL @m2; GETDEL @m3; EXEC");
         let id = format!("{}-test", std::time::UNIX_EPOCH.elapsed().expect("a clock").as_millis());
         script.add(

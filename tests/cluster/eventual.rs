@@ -1,4 +1,5 @@
-//! The eventual class in real processes: a node alone, restarts, non-members, changes of members, and a partition in network namespaces.
+//! The eventual class in real processes: a node alone, restarts, non-members, changes of members, and a
+//! network split in network namespaces.
 
 use super::harness::{Cluster, Reply, Run, await_some, await_true};
 use super::root::Network;
@@ -136,7 +137,7 @@ fn the_default_class_cannot_be_eventual() {
 }
 
 #[test]
-fn both_sides_of_a_partition_write_and_merge_when_it_heals() {
+fn both_sides_of_a_network_split_write_and_merge_when_it_heals() {
     let Some(network) = Network::make(3) else { return };
     let cluster = Cluster::start_apart("eventual-parted", 3, &network, &CLASS);
     write(&cluster, 1, &["SET recs:gone soon", "SADD recs:set old", "INCRBY recs:count 10"]);

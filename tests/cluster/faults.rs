@@ -6,11 +6,12 @@ use super::identity::flip_in_a_value;
 use super::load::Load;
 use super::root::{Mounted, is_root};
 
-/// Writes after a fault that show that it is overcome.
+/// The number of writes after a fault that shows that the cluster has recovered.
 const ENOUGH: usize = 200;
-/// Room for the log between two snapshots, and little more.
+/// Enough space for the log between two snapshots, and little more.
 const SMALL_DISK: u64 = 96 << 20;
-/// The same of a PBFT group, which makes a snapshot of every 8,192nd slot and keeps two, under clients that fill few commands into a slot.
+/// `SMALL_DISK` for a PBFT group, which takes a snapshot every 8,192 slots and keeps two. The test's clients
+/// put few commands into each slot.
 const SMALL_DISK_PBFT: u64 = 384 << 20;
 
 #[test]
@@ -57,7 +58,7 @@ fn sigstop_of_the_leader_under_load() {
             await_some(|| cluster.leader_of(&cluster.others(leader)), || "the others elect".to_string());
         fault.recovered(ENOUGH);
         assert_ne!(next, leader);
-        // Answers that its clients have waited for all along come now, and must not be of its past.
+        // The old leader now answers the clients that have been waiting. Its replies must not be stale.
         cluster.signal(leader, libc::SIGCONT);
         load.await_more(ENOUGH);
     }
@@ -67,7 +68,7 @@ fn sigstop_of_the_leader_under_load() {
 #[test]
 fn the_last_node_answers_what_is_pending_and_ends() {
     let mut cluster = Cluster::init("last", 3);
-    // Whoever waited this out would make the test fail.
+    // Long enough that the test fails if a node waits for this timeout.
     cluster.set_all("times", "drain_within", "10min");
     (1..=3).for_each(|node| cluster.start_node(node));
     let leader = cluster.await_leader();
@@ -76,7 +77,8 @@ fn the_last_node_answers_what_is_pending_and_ends() {
     for (client, pipeline) in
         clients.iter_mut().zip(["SET k 1\r\nGET k\r\n", "GET k\r\nGET k\r\n", "GET k\r\nSET k 2\r\n"])
     {
-        // Pending is only what the node has read, and it reads no more once it is told to end: the answer to the first shows that it has.
+        // A command is pending only once the node has read it, and the node stops reading when it is told to
+        // shut down. The reply to `ECHO` shows that it has read the pipeline.
         client.raw(format!("ECHO read\r\n{pipeline}").as_bytes()).expect("the leader lives");
         assert_eq!(client.reply().expect("the leader lives"), Reply::bulk("read"));
     }
@@ -98,11 +100,12 @@ fn a_paused_leader_serves_no_stale_read() {
     cluster.signal(leader, libc::SIGSTOP);
     let mut client = cluster.client(cluster.others(leader)[0]);
     client.ask_until("SET k after", Reply::is_ok);
-    // Asked after the new value was acknowledged: the old one would be stale. The question waits in the paused leader's socket.
+    // This read starts after the new value was acknowledged, so the old value would be stale. It waits in the
+    // paused leader's socket.
     old.send(&["GET", "k"]).expect("the kernel takes it");
     cluster.signal(leader, libc::SIGCONT);
     let mut reply = old.reply().expect("the old leader answers");
-    // It may refuse for a while; a value is the new one.
+    // The node may refuse for a while, but any value that it returns must be the new one.
     let value = || {
         let refuses = reply.is_put_off();
         if refuses {
@@ -129,7 +132,8 @@ fn an_orderly_stop_hands_leadership_over_and_answers_what_is_pending() {
     load.finish(&cluster);
 }
 
-/// Nobody wakes it: no peer connects, and the harness writes only once it says that it leads.
+/// Nothing wakes the node: no peer connects, and the harness writes only after the node reports that it
+/// leads.
 #[test]
 fn the_only_node_of_a_cluster_leads_without_being_asked() {
     let mut cluster = Cluster::start("alone", 1);
@@ -145,7 +149,8 @@ fn a_minority_answers_clusterdown_and_is_not_ready() {
     cluster.kill(2);
     cluster.kill(3);
     let mut client = cluster.client(1);
-    // The first write may sit in this node's log and so be indeterminate; soon nobody leads, and nothing is appended any more.
+    // The first write may be in this node's log, so its outcome is unknown. Soon there is no leader, and
+    // nothing more is appended.
     client.ask_until("SET k v", |reply| reply.is_error("CLUSTERDOWN"));
     let ready = cluster.http_get(1, "/readyz?verbose").expect("the service plane answers");
     assert_eq!(ready.0, 503, "{}", ready.1);
@@ -161,7 +166,7 @@ fn a_full_disk_of_a_follower_and_of_the_leader() {
     fill_disks(Cluster::init("full", 5), SMALL_DISK, ["the disk of a follower", "the disk of the leader"]);
 }
 
-/// Whose turn it is to lead is a matter of the view: a primary without room leaves its own.
+/// The view determines the primary, so a primary without disk space must leave its own view.
 #[test]
 fn a_full_disk_of_a_backup_and_of_the_primary() {
     if !is_root() {
@@ -173,7 +178,7 @@ fn a_full_disk_of_a_backup_and_of_the_primary() {
     fill_disks(cluster, SMALL_DISK_PBFT, roles);
 }
 
-/// The disk of one that does not lead is filled and emptied, then that of who does.
+/// Fills and frees the disk of a node that does not lead, and then that of the leader.
 fn fill_disks(mut cluster: Cluster, bytes: u64, [of_another, of_the_leader]: [&str; 2]) {
     let nodes = cluster.admins.len();
     let mut mounts: Vec<Mounted> = (1..=nodes).map(|node| small_disk(&cluster, node, bytes)).collect();
@@ -249,7 +254,7 @@ fn hostile_bytes_on_the_client_port_hurt_nobody() {
         let mut client = Client::connect(&cluster.clients[0]).expect("the node takes connections");
         let mut bytes = shapes[round % shapes.len()].to_vec();
         bytes.extend((0..round * 7).map(|_| random()));
-        // The node may close on it: that is its right.
+        // The node may close the connection.
         let _ = client.raw(&bytes);
     }
     let mut client = cluster.client(1);

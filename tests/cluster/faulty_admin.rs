@@ -1,4 +1,4 @@
-//! What an operator's commands make of the service plane of one liar among four.
+//! The operator's commands when one of four nodes has a Byzantine admin endpoint.
 
 use super::harness::{Cluster, await_some, http_get};
 use super::members::change;
@@ -9,12 +9,12 @@ use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 
-/// A service plane that says what it likes to any path.
+/// Runs a fake admin endpoint that answers each path with the result of `says`.
 fn serve(address: &str, says: impl Fn(&str) -> Value + Send + 'static) {
     // The kernel may free a dead node's port a moment later.
     let free = || TcpListener::bind(address).ok();
     let listener = await_some(free, || format!("{address} is free"));
-    // Whoever hangs up early has its reasons.
+    // Errors are ignored, because a client may disconnect early.
     let serve = move || listener.incoming().flatten().for_each(|stream| drop(answer(stream, &says)));
     std::thread::spawn(serve);
 }
@@ -36,8 +36,8 @@ fn get_json(address: &str, path: &str) -> Value {
     serde_json::from_str(&text).expect("JSON")
 }
 
-/// What an honest node says, but for the keys of the first two members, and for where the fourth is to be found: at an accomplice's. While
-/// the members have never changed, it says that they have.
+/// Forges a `/members` response from that of an honest node. It alters the keys of the first two members, and
+/// gives an accomplice's address for the fourth. If the members have never changed, it claims that they have.
 fn forge(honest: &str, accomplice: &str, node: u8) -> Value {
     let mut output = get_json(honest, "/members");
     let mut bytes = from_hex(output["membership"].as_str().expect("digits")).expect("digits");
@@ -55,7 +55,7 @@ fn forge(honest: &str, accomplice: &str, node: u8) -> Value {
 }
 
 #[test]
-fn one_liar_neither_chooses_what_the_operator_signs_nor_keeps_its_place() {
+fn one_byzantine_node_neither_chooses_what_the_operator_signs_nor_avoids_replacement() {
     let mut cluster = Cluster::start_pbft("planes", 4);
     let (honest, its_own) = (cluster.admins[0].clone(), cluster.admins[3].clone());
     cluster.kill(4);
@@ -67,7 +67,7 @@ fn one_liar_neither_chooses_what_the_operator_signs_nor_keeps_its_place() {
     }
     let keys = || [0, 1].map(|place| get_json(&honest, "/members")["members"][place]["key"].clone());
     let before = keys();
-    // In the first epoch, and in one of which the liar tells other members.
+    // Once in the first epoch, and once in an epoch for which the Byzantine node reports other members.
     for _ in 0..2 {
         assert_eq!(change(&cluster, &["keys", "rotate", "--id", "3"]), [1, 2, 3, 4]);
         assert_eq!(keys(), before);
@@ -79,7 +79,7 @@ fn one_liar_neither_chooses_what_the_operator_signs_nor_keeps_its_place() {
 }
 
 #[test]
-fn who_talks_nonsense_is_named_and_keeps_nobody_from_hearing_the_others() {
+fn a_node_with_malformed_answers_is_named_and_does_not_hide_the_others() {
     let mut cluster = Cluster::start_pbft("planes-nonsense", 4);
     let (its_own, honest) = (cluster.admins[0].clone(), cluster.admins[1].clone());
     cluster.kill(1);
@@ -95,7 +95,7 @@ fn who_talks_nonsense_is_named_and_keeps_nobody_from_hearing_the_others() {
         assert_eq!(output["epoch"].as_u64().unwrap_or_default(), 0);
     }
     assert_eq!(change(&cluster, &["keys", "rotate", "--id", "3"]), [1, 2, 3, 4]);
-    // With another one down nothing could be written, so no key is made either.
+    // With a second node down nothing can be committed, so the command creates no key either.
     cluster.kill(4);
     assert_ne!(cluster.ctl(["keys", "rotate", "--id", "2"]).0, Some(0));
     assert!(!cluster.key_path(2, &cluster.dir).with_extension("key.next").exists());

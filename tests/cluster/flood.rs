@@ -1,5 +1,5 @@
-//! A native client that the operator has let in, and that sends requests without end: what nodes hold of it is bounded, and everybody
-//! else is served.
+//! An authorised native client floods the group with requests. The nodes must use bounded memory for them,
+//! and still serve all other clients.
 
 use super::harness::{Cluster, await_true};
 use super::load::Load;
@@ -14,21 +14,21 @@ use quorate_runtime::net::rx::Settings;
 
 const CLIENT: NodeId = NodeId(64);
 const NODES: u8 = 4;
-/// Writes of others while it floods.
+/// The number of writes that other clients must complete during the flood.
 const ENOUGH: usize = 200;
-/// Each request shares its frame with so many bytes that nobody keeps.
+/// Each request shares its frame with this many bytes that the nodes discard.
 const BALLAST_BYTES: usize = 60_000;
-/// What it sends to each node at least: far more than that may hold.
+/// The least that the client sends to each node. It is far more than a node may hold.
 const FLOOD_BYTES: u64 = 64 << 20;
-/// What a node may hold of it.
+/// The most memory that a node may use for the flood.
 const HELD_MAX: usize = 32 << 20;
 
-/// The client: the agents of a node, and no good will.
+/// The malicious client, built from the agents of a node.
 struct Flooder {
     node: Node,
     sequence: u64,
     ballast: Body,
-    /// None if its requests are badly signed.
+    /// `None` if its requests carry invalid signatures.
     key: Option<SigningKey>,
 }
 
@@ -61,7 +61,7 @@ impl Flooder {
         }
     }
 
-    /// Tells everybody of another request, beside one in the name of node 1, at which nobody looks.
+    /// Sends every node another request, together with one in the name of node 1, which the nodes ignore.
     fn ask(&mut self) {
         self.sequence += 1;
         let (origin, sequence) = (Origin { node: CLIENT, lane: 0, boot: 1 }, self.sequence);
@@ -81,7 +81,7 @@ impl Flooder {
         self.node.messages.clear();
     }
 
-    /// What every node has got at least, in bytes.
+    /// The fewest bytes sent to any node.
     fn sent(&self) -> u64 {
         (1..=NODES).map(|to| self.node.peer_counters[&NodeId(to)].left.get()).min().expect("four")
     }

@@ -1,17 +1,20 @@
-//! What a node without space says to its clients, and one whose file system cannot write past the page cache. That nothing is lost under load when disks fill up is in `faults`.
+//! How a node behaves when its disk is full, or its file system has no direct I/O. The `faults` module checks
+//! that nothing is lost when disks fill up under load.
 
 use super::harness::{Cluster, Reply, Run, await_some, await_true, copy_directory};
 use super::root::{Mounted, is_root};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// A log of a few small segments, the snapshot that whoever was full long enough needs, and not many more.
+/// Enough for a log of a few small segments, the snapshot that a node needs after a long time without space,
+/// and little more.
 const DISK_BYTES: u64 = 64 << 20;
 
-/// Long, so that whoever asks whether a full disk costs an election does not see those that a busy machine costs.
+/// Long, so that elections caused by a busy machine are not blamed on a full disk.
 const ELECTION_MAX: Duration = Duration::from_secs(3);
 
-/// `count` nodes of which the last lies on a small file system, and the file that fills that up. `None` where nobody may mount one.
+/// A cluster of `count` nodes whose last node is on a small file system, the mount, and the path of the file
+/// that will fill it. `None` without the right to mount.
 pub(super) fn on_a_small_disk(name: &str, count: usize) -> Option<(Cluster, Mounted, PathBuf)> {
     if !is_root() {
         crate::skip("a full disk needs root to mount a small file system");
@@ -31,7 +34,7 @@ pub(super) fn on_a_small_disk(name: &str, count: usize) -> Option<(Cluster, Moun
     Some((cluster, mount, small.join("filler")))
 }
 
-/// Moves a node's data there; they are found where they were.
+/// Moves a node's data directory to `place`. The old path still leads to it.
 pub(super) fn move_data(cluster: &Cluster, node: usize, place: &Path) {
     let (data, moved) = (cluster.data_dir(node), place.join("data"));
     copy_directory(&data, &moved);
@@ -72,7 +75,7 @@ fn without_direct_writes_the_log_is_buffered_says_so_and_is_read_back() {
     let mut cluster = Cluster::init("buffered", 1);
     let place = cluster.dir.join("place");
     std::fs::create_dir_all(&place).expect("a directory");
-    // It refuses O_DIRECT, as network file systems may.
+    // ramfs refuses O_DIRECT, as network file systems may.
     let mount = Mounted::ramfs(&place);
     move_data(&cluster, 1, &place);
     cluster.start_node(1);
@@ -102,7 +105,7 @@ fn the_only_node_refuses_writes_and_answers_reads_until_there_is_space() {
     assert_eq!(client.served(["SET", "k0", &value]), Reply::ok());
     fill(&filler);
     let mut acknowledged = 1;
-    // Once the node has noticed, each write is refused, and none is in doubt.
+    // Once the node has noticed, it refuses each write, and no outcome is unknown.
     let refusal = loop {
         match client.call(["SET", &format!("k{acknowledged}"), &value]) {
             reply if reply == Reply::ok() => acknowledged += 1,
@@ -119,7 +122,7 @@ fn the_only_node_refuses_writes_and_answers_reads_until_there_is_space() {
     assert_eq!(refused, Reply::Bulk(None), "what was refused was not written");
     await_readiness(&cluster, 1, "disk: full");
     cluster.await_log(1, "disk_error");
-    // It goes on by itself, and after a restart.
+    // The node resumes by itself, and also works after a restart.
     std::fs::remove_file(&filler).expect("ours");
     await_write(&cluster, 1);
     await_readiness(&cluster, 1, "disk: no error");
@@ -146,7 +149,8 @@ fn a_cluster_whose_disks_are_all_full_reads_backs_up_deletes_and_recovers() {
         let is_final = |reply: &Reply| reply.is_ok() || reply.is_error("OVERLOADED the disk is full");
         cluster.ask_until(1, ["SET", &key(*number), &value(*number)], is_final).is_ok()
     };
-    // Writes stop once two disks are short, and resume if a checkpoint frees one. So another program tops up the others.
+    // Writes stop once two disks are short of space, and resume if a snapshot frees some on one. So the test
+    // also fills the others, as another program might.
     let mut count = 0;
     let are_all_full = || {
         count += (count..).take_while(set).count();
@@ -191,7 +195,8 @@ fn a_cluster_whose_disks_are_all_full_reads_backs_up_deletes_and_recovers() {
     drop(mounts);
 }
 
-/// The others go on until the third node is stuck. Then they replace the data by other data, which fits only in its place.
+/// The other nodes continue until the third is stuck. Then the data is replaced by new data, which fits on
+/// that node's disk only without the old.
 fn outgrow_one_disk(name: &str, flags: &[&str], nodes: usize) {
     if !is_root() {
         return crate::skip("a full disk needs root to mount a small file system");
@@ -213,7 +218,7 @@ fn outgrow_one_disk(name: &str, flags: &[&str], nodes: usize) {
     for number in 0..1315 {
         assert_eq!(cluster.served(1, format!("DEL k{number}")), Reply::Integer(1));
     }
-    // It waits for the node that is stuck, and fails when that starts again.
+    // The command waits for the stuck node, and fails when that node restarts.
     let mut compact = cluster.ctl_command("compact").spawn().expect("it runs");
     cluster.await_log(3, "the disk is too full for this replica to catch up");
     await_readiness(&cluster, 3, "disk: no error");
@@ -314,7 +319,7 @@ fn one_of_three_says_so_to_its_clients_and_disturbs_nobody() {
     let Some((mut cluster, mount, filler)) = on_a_small_disk("full-one", 3) else { return };
     fill(&filler);
     let value = "v".repeat(64 << 10);
-    // The others go on, also if it was the full one that led.
+    // The other nodes continue, even if the full node was the leader.
     let mut written = 0;
     let is_refused = || {
         written += 1;
@@ -332,7 +337,8 @@ fn one_of_three_says_so_to_its_clients_and_disturbs_nobody() {
         let set = cluster.client(leader).call(["SET", &format!("turn{turn}"), &value]);
         assert_eq!(set, Reply::ok());
     }
-    // Whoever wants an election has had the time for it. Short writes: the full disk must hold them all in the end.
+    // Waits long enough for any election to start. The writes are short, because the full disk must hold them
+    // all in the end.
     while begun.elapsed() < ELECTION_MAX * 2 {
         let set = cluster.client(leader).call(["SET", "later", "1"]);
         assert_eq!(set, Reply::ok());

@@ -22,25 +22,25 @@ use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::ThreadId;
 use std::time::Duration;
 
-/// Waits are generous: they end on a condition, and only a broken node meets this bound.
+/// The limit for every wait. Waits end as soon as their condition holds, so only a broken node reaches it.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A leader answers within this time, or is asked again.
+/// A leader must answer within this time, or the search for a leader starts again.
 const LEADER_ANSWERS: Duration = Duration::from_secs(3);
 
-/// Each cluster gets ports of its own: those of the last one may linger.
+/// Each cluster gets its own ports, because those of the previous cluster may still be in use.
 static NEXT_BASE: AtomicU16 = AtomicU16::new(0);
-/// Those of the existing clusters. Their ports look free while their first nodes are down.
+/// The base ports of the existing clusters. Their ports look free while their first nodes are down.
 static TAKEN_BASES: Mutex<Vec<u16>> = Mutex::new(Vec::new());
 
 /// Five small clusters at a time, or one that is large. Most of them wait for timers.
 const NODES_AT_A_TIME: usize = 17;
 static RUNNING: Mutex<Vec<(ThreadId, usize)>> = Mutex::new(Vec::new());
 static FEWER: Condvar = Condvar::new();
-/// Held by the test that is next, so that small clusters do not starve a large one.
+/// Held by the test that is next in line, so that small clusters do not starve a large one.
 static NEXT: Mutex<()> = Mutex::new(());
 
-/// A test that failed has poisoned nothing that matters.
+/// Locks a mutex and ignores poisoning, because a failed test leaves these values intact.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -49,7 +49,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 struct Turn((ThreadId, usize));
 
 impl Turn {
-    /// Waits until there is room for so many nodes. A test that has a turn already does not wait, because that could deadlock.
+    /// Waits until `nodes` more nodes may run. A test that has a turn already does not wait, because that
+    /// could deadlock.
     fn of(nodes: usize) -> Turn {
         let share @ (test, nodes) = (std::thread::current().id(), nodes.min(NODES_AT_A_TIME));
         let waits = lock(&RUNNING).iter().all(|(other, _)| *other != test);
@@ -78,11 +79,11 @@ pub struct Cluster {
     pub nodes: Vec<Option<Process>>,
     /// Client addresses, by node (node 1 first).
     pub clients: Vec<String>,
-    /// Service plane addresses.
+    /// The addresses of the admin endpoints, by node.
     pub admins: Vec<String>,
-    /// Flags of `start`, by node, from its next start on.
+    /// Extra flags for `quorate start`, by node. They apply from the node's next start.
     pub flags: Vec<Vec<String>>,
-    /// The binary of each node from its next start on, where it is not this build's.
+    /// The binary of each node, if it is not this build's. It applies from the node's next start.
     pub programs: Vec<Option<PathBuf>>,
     /// The network namespace of each node, where it has one.
     spaces: Vec<Option<String>>,
@@ -96,7 +97,7 @@ impl Cluster {
         Cluster::init_on(name, count, &[], &[])
     }
 
-    /// `count` nodes of a PBFT group and so many native clients, made and not yet started.
+    /// Creates `count` PBFT nodes and `clients` native clients, without starting them.
     pub fn init_pbft(name: &str, count: usize, clients: usize) -> Cluster {
         Cluster::init_on(name, count, &[], &["--protocol", "pbft", "--clients", &clients.to_string()])
     }
@@ -122,18 +123,18 @@ impl Cluster {
 
     /// Waits until no other cluster runs, for a test of how fast things happen.
     pub fn alone(mut self) -> Cluster {
-        // Whoever waits holds nothing, or two would wait for each other.
+        // Releases the turn before waiting. Otherwise two tests could wait for each other.
         drop(self.turn.take());
         self.turn = Some(Turn::of(NODES_AT_A_TIME));
         self
     }
 
-    /// The files of one more node, which is not a member yet. Returns the path of its configuration.
+    /// Creates the files of one more node, which is not a member yet. Returns the path of its configuration.
     pub fn join(&mut self, id: usize) -> String {
         self.join_with(id, &[]);
         self.config_path(id).display().to_string()
     }
-    /// The same with more flags for `init`.
+    /// Like `join`, with more flags for `init`.
     pub fn join_with(&mut self, id: usize, flags: &[&str]) {
         let mut init = quorate();
         init.args(["init", "--id", &id.to_string(), "--base-port", &self.base_port().to_string()]);
@@ -141,7 +142,7 @@ impl Cluster {
             (!self.config(1).contains_key("tls") && flags.contains(&"--hosts")).then_some("--plaintext"),
         );
         init.arg("--join").arg(self.config_path(1)).arg("--dir").arg(&self.dir).args(flags).succeed();
-        // Numbers in between belong to nobody.
+        // Skipped ids get empty entries.
         self.nodes.resize_with(id, || None);
         self.clients.resize(id, String::new());
         self.admins.resize(id, String::new());
@@ -152,7 +153,8 @@ impl Cluster {
         self.admins[id - 1] = self.member(id, "admin");
     }
 
-    /// `count` nodes that serve, each in its network namespace; `more` is for `init`.
+    /// Starts `count` nodes, each in its own network namespace, and waits until they serve. `more` has flags
+    /// for `init`.
     pub fn start_apart(name: &str, count: usize, network: &Network, more: &[&str]) -> Cluster {
         let hosts: Vec<String> = (1..=count).map(|node| network.host(node)).collect();
         let plaintext = (!more.contains(&"--tls")).then_some("--plaintext");
@@ -209,31 +211,32 @@ impl Cluster {
         cluster
     }
 
-    /// `count` nodes that serve.
+    /// Starts `count` nodes, and waits until they serve.
     pub fn start(name: &str, count: usize) -> Cluster {
         Cluster::init(name, count).serving()
     }
-    /// The same of a PBFT group.
+    /// Like `start`, with PBFT.
     pub fn start_pbft(name: &str, count: usize) -> Cluster {
         Cluster::init_pbft(name, count, 0).serving()
     }
-    /// All its nodes run, and one leads.
+    /// Starts all nodes, and waits until one leads.
     pub fn elected(mut self) -> Cluster {
         (1..=self.nodes.len()).for_each(|node| self.start_node(node));
         self.await_leader();
         self
     }
-    /// All its nodes serve.
+    /// Starts all nodes, and waits until all serve.
     pub fn serving(mut self) -> Cluster {
         self = self.elected();
         self.await_all();
         self
     }
-    /// Healing moves no group onto a new voter, for a test that places groups itself.
+    /// Stops healing from moving groups onto a new voter, for a test that places groups itself.
     pub fn without_rebalancing(self) -> Cluster {
         self.with("healing", "rebalance_after", "0s")
     }
-    /// Commands outwait any stall of a busy machine. Only for tests of what commands return: a test of availability keeps the defaults.
+    /// Sets command timeouts that outlast any stall of a busy machine. Use it only in tests of what commands
+    /// return: a test of availability keeps the defaults.
     pub fn with_long_timeouts(self) -> Cluster {
         self.with("times", "write_wait", "30s").with("times", "answer_within", "30s")
     }
@@ -270,7 +273,7 @@ impl Cluster {
         edit(table.as_table_mut().expect("a section"));
         std::fs::write(self.config_path(node), config.to_string()).expect("the file is ours");
     }
-    /// An address of a node, as its own configuration says it.
+    /// An address of a node, from its own configuration.
     pub fn member(&self, node: usize, kind: &str) -> String {
         address_of(&self.config(node), node, kind)
     }
@@ -285,13 +288,13 @@ impl Cluster {
         self.path_of(dir, node, "key_file")
     }
     fn path_of(&self, dir: &Path, node: usize, key: &str) -> PathBuf {
-        // Absolute, or relative to the file that says it.
+        // The path is absolute, or relative to the configuration file.
         dir.join(self.config_at(dir, node)["node"][key].as_str().expect("a path"))
     }
     pub fn config_path(&self, node: usize) -> PathBuf {
         self.dir.join(format!("node-{node}.toml"))
     }
-    /// What the node has said on stderr, over all its lives.
+    /// The node's standard error, across all its restarts.
     pub fn stderr(&self, node: usize) -> String {
         std::fs::read_to_string(self.stderr_path(node)).unwrap_or_default()
     }
@@ -307,7 +310,7 @@ impl Cluster {
     pub fn start_node(&mut self, node: usize) {
         self.start_prepared(node, |_| {});
     }
-    /// The same, by a command that is changed before.
+    /// Like `start_node`, but lets `prepare` change the command first.
     pub fn start_prepared(&mut self, node: usize, prepare: impl FnOnce(&mut Command)) {
         let mut command = self.command(node);
         prepare(&mut command);
@@ -322,11 +325,11 @@ impl Cluster {
         self.start_node(id);
         config
     }
-    /// Starts a node and waits for nothing.
+    /// Starts a node without waiting for it.
     pub fn spawn_node(&self, node: usize) -> Process {
         Process::spawn(self.command(node)).expect("quorate runs")
     }
-    /// What starts a node.
+    /// The command that starts a node.
     pub fn command(&self, node: usize) -> Command {
         let stderr = std::fs::OpenOptions::new()
             .create(true)
@@ -336,13 +339,14 @@ impl Cluster {
         let mut command = match &self.spaces[node - 1] {
             None => self.programs[node - 1].as_ref().map_or_else(quorate, Command::new),
             Some(space) => {
-                // It becomes the node: the process is the same.
+                // `ip netns exec` execs the node, so the process id stays the same.
                 let mut command = Command::new("ip");
                 command.args(["netns", "exec", space]).arg(quorate().get_program());
                 command
             }
         };
-        // As `docs/operating/runbooks.md` says it: from the directory of the configuration, by its name alone.
+        // Starts the node as `docs/operating/runbooks.md` does: in the directory of the configuration file,
+        // which is given by name only.
         command
             .current_dir(&self.dir)
             .args(["start", "--config"])
@@ -358,11 +362,11 @@ impl Cluster {
     pub fn start_client(&self, id: u8) -> ClientProcess {
         self.start_client_with(id, &[])
     }
-    /// Where a native client listens: between the ports of clients and those of peers.
+    /// The address of a native client. Its port lies between the client ports and the peer ports.
     fn client_address(&self, id: u8) -> String {
         format!("127.0.0.1:{}", self.base_port() + 51 + u16::from(id - 64))
     }
-    /// What starts a native client.
+    /// The command that starts a native client.
     pub fn client_command(&self, id: u8, flags: &[&str]) -> Command {
         let mut command = self.configured(1, "client");
         command
@@ -372,7 +376,7 @@ impl Cluster {
             .args(flags);
         command
     }
-    /// The same with flags of its own.
+    /// Like `start_client`, with extra flags.
     pub fn start_client_with(&self, id: u8, flags: &[&str]) -> ClientProcess {
         let address = self.client_address(id);
         let mut command = self.client_command(id, flags);
@@ -418,7 +422,7 @@ impl Cluster {
         let done = unsafe { libc::kill(child.id() as i32, signal) };
         assert_eq!(done, 0);
     }
-    /// Asks it to end and waits until it has; the exit code.
+    /// Stops a node gracefully, waits for it, and returns its exit code.
     pub fn stop(&mut self, node: usize) -> Option<i32> {
         self.nodes[node - 1].take().expect("it runs").stop().expect("it ends").code()
     }
@@ -426,7 +430,7 @@ impl Cluster {
         (1..=self.nodes.len()).filter(|n| self.nodes[n - 1].is_some()).collect()
     }
 
-    /// All nodes that run, but this one.
+    /// All running nodes except `node`.
     pub fn others(&self, node: usize) -> Vec<usize> {
         self.running().into_iter().filter(|other| *other != node).collect()
     }
@@ -460,7 +464,7 @@ impl Cluster {
         await_some(|| self.connect(node, TIMEOUT), || format!("node {node} takes connections"))
     }
 
-    /// Waits until a running node, as seen by the majority of those that run, leads and writes.
+    /// Waits until a running node leads and accepts a write, and returns it.
     pub fn await_leader(&self) -> usize {
         await_some(|| self.leader(), || "a leader is elected".to_string())
     }
@@ -470,14 +474,14 @@ impl Cluster {
         let term = text.lines().find_map(|line| line.strip_prefix("quorate_term:")).expect("it is told");
         term.parse().expect("a number")
     }
-    /// The node that says that it leads, if it takes a write.
+    /// The node that reports that it leads, provided that it accepts a write.
     pub fn leader(&self) -> Option<usize> {
         self.leader_of(&self.running())
     }
-    /// The same of some of them.
+    /// Like `leader`, among `nodes` only.
     pub fn leader_of(&self, nodes: &[usize]) -> Option<usize> {
         let leads = |node: &usize| {
-            // One that is paused or cut off answers late; then it is not the one.
+            // A node that is paused or cut off does not answer in time, and is skipped.
             let mut client = self.connect(*node, LEADER_ANSWERS)?;
             let Ok(Reply::Array(role)) = client.command(&["ROLE"]) else { return None };
             if role.first() != Some(&Reply::Bulk(Some(b"master".to_vec()))) {
@@ -487,7 +491,8 @@ impl Cluster {
         };
         nodes.iter().copied().find(|node| leads(node).is_some())
     }
-    /// Waits until every node that runs answers a read, which must be linearizable: all of them are one cluster again.
+    /// Waits until every running node answers a linearizable read, which shows that they form one cluster
+    /// again.
     pub fn await_all(&self) {
         for node in self.running() {
             self.ask_until(node, "GET harness:probe", |reply| matches!(reply, Reply::Bulk(_)));
@@ -524,7 +529,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Asks until there is an answer. Only a broken node makes it give up.
+/// Calls `ask` until it returns a value. Panics after the timeout, which only a broken node reaches.
 pub fn await_some<T>(ask: impl FnMut() -> Option<T>, what: impl Fn() -> String) -> T {
     let answer = wait::poll(TIMEOUT, Duration::from_millis(20), ask, Option::is_some);
     answer.unwrap_or_else(|| panic!("waited in vain: {}", what()))
@@ -553,9 +558,10 @@ fn address_of(config: &toml::Table, node: usize, kind: &str) -> String {
         .to_string()
 }
 
-/// A stretch of ports that nobody listens on: `init` counts clients from it, peers from 100 and service planes from 200 above it.
+/// Returns the base of a range of free ports. `init` numbers the client ports from the base, the peer ports
+/// from base + 100, and the admin ports from base + 200.
 pub fn free_base(count: u16) -> u16 {
-    // Below the ports that the kernel gives to whoever connects: a node that starts again finds its own free.
+    // Stays below the ephemeral ports, so that a restarted node finds its ports free.
     let first = (std::process::id() % 88) as u16;
     loop {
         let base = 10_000 + (first + NEXT_BASE.fetch_add(1, Ordering::Relaxed) % 88) % 88 * 250;
@@ -566,7 +572,7 @@ pub fn free_base(count: u16) -> u16 {
     }
 }
 
-/// Whether a program is there.
+/// Whether `program` is on the `PATH`.
 pub fn has(program: &str) -> bool {
     std::env::var_os("PATH")
         .is_some_and(|p| std::env::split_paths(&p).any(|d| Path::new(&d).join(program).exists()))

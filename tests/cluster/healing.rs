@@ -273,9 +273,10 @@ fn a_mixed_cluster_keeps_a_drained_node_and_then_replaces_it_without_the_operato
     keys.iter().for_each(|key| assert_eq!(cluster.served(5, ["GET", key]), Reply::bulk("1")));
 }
 
-/// A cluster of four from `start` in which node 1 was convicted. `start` gets the flags of that node.
+/// A cluster of four, made by `start`, in which node 1 has been proven faulty. `start` gets the flags for
+/// that node.
 ///
-/// It signs false checkpoints, which leaves proof whichever node is the primary.
+/// Node 1 signs false checkpoints, which leaves proof whichever node is the primary.
 #[cfg(feature = "byzantine")]
 pub fn with_proven_fault(start: impl FnOnce(Vec<String>) -> Cluster) -> Cluster {
     let flags = ["--byzantine", "false-checkpoints", "--byzantine-waits", "--byzantine-seed", "1"];
@@ -292,7 +293,7 @@ pub fn with_proven_fault(start: impl FnOnce(Vec<String>) -> Cluster) -> Cluster 
 
 #[test]
 #[cfg(feature = "byzantine")]
-fn a_convicted_node_is_replaced() {
+fn a_proven_faulty_node_is_replaced() {
     let cluster = with_proven_fault(|flags| {
         let mut cluster = with(Cluster::init_pbft("heal-convicted", 4, 0), &[("replace_after", "60s")]);
         cluster.flags[0] = flags;

@@ -1,4 +1,4 @@
-//! A node is who its disk and its keys say, or it does not start, or it is not let in.
+//! A node whose disk or keys do not match its identity either does not start or is refused by its peers.
 
 use super::harness::{Cluster, Reply, Run, await_true, quorate};
 
@@ -41,7 +41,7 @@ fn damage_in_the_middle_of_the_log_and_without_its_mirror_is_refused_with_its_pl
     for i in 0..200 {
         assert_eq!(client.call(["SET", &format!("k{i}"), &"v".repeat(500)]), Reply::ok());
     }
-    // Two are enough for a write: the third has it when it answers with it.
+    // A write needs only two nodes. Node 3 certainly has it once it returns the value.
     assert!(matches!(cluster.client(3).command(&["GET", "k199"]), Ok(Reply::Bulk(Some(_)))));
     assert_eq!(cluster.stop(3), Some(0));
     let segment = flip_in_a_value(&cluster.data_dir(3), b'v');
@@ -56,8 +56,8 @@ fn damage_in_the_middle_of_the_log_and_without_its_mirror_is_refused_with_its_pl
     assert_eq!(client.call(["GET", "k7"]), Reply::bulk(&"v".repeat(500)));
 }
 
-/// Changes a bit of the first value of so many equal letters in the log; the segment that has it. A segment's header is random bytes,
-/// and single ones of them may be that letter.
+/// Flips a bit in the first logged value that is a run of `letter`, and returns the path of its segment. It
+/// looks for a run because a segment's header has random bytes, any of which may equal `letter`.
 pub fn flip_in_a_value(data: &std::path::Path, letter: u8) -> std::path::PathBuf {
     let mut segments: Vec<_> =
         walk(data).into_iter().filter(|p| p.extension().is_some_and(|e| e == "wal")).collect();
@@ -85,7 +85,7 @@ fn walk(dir: &std::path::Path) -> Vec<std::path::PathBuf> {
 #[test]
 fn a_node_with_a_wrong_key_is_not_let_in() {
     let mut cluster = Cluster::init("key", 3);
-    // Node 3 gets a key that nobody knows: that of another cluster's node 3.
+    // Node 3 gets a key that its peers do not know: that of another cluster's node 3.
     quorate()
         .args(["init", "--nodes", "3", "--base-port", "19000", "--dir"])
         .arg(cluster.dir.join("other"))
@@ -106,7 +106,8 @@ fn a_node_with_a_wrong_key_is_not_let_in() {
 #[test]
 fn a_node_of_another_cluster_is_not_let_in() {
     let mut cluster = Cluster::init("cluster-id", 3);
-    // Nodes 1 and 2 keep their identity; a node 3 of another cluster, which has the same keys' names and ports, comes along.
+    // Nodes 1 and 2 keep their identity. Node 3 comes from another cluster with the same key file names and
+    // ports.
     let other = cluster.dir.join("other");
     let base = cluster.clients[0].rsplit(':').next().expect("a port").to_string();
     quorate().args(["init", "--nodes", "3", "--base-port", &base, "--dir"]).arg(&other).succeed();
@@ -138,7 +139,8 @@ fn a_node_of_another_cluster_is_not_let_in() {
     assert!((1..=2).contains(&cluster.await_leader()), "the others go on without it");
 }
 
-/// Alone it would take writes by itself, over the log that it has in common with the others.
+/// As the only member, the node would commit writes by itself on top of the log that it shares with the
+/// others.
 #[test]
 fn a_node_that_is_given_other_members_refuses() {
     let mut cluster = Cluster::start("regrouped", 3);

@@ -1,4 +1,5 @@
-//! What the machine allows a node: locked memory, io_uring, addresses, signals. And what clients see of a node that is gone.
+//! Limits that the machine puts on a node (locked memory, io_uring, addresses, signals), and how clients see
+//! a dead node.
 
 use super::harness::{Cluster, Reply, Run, await_some, await_true, quorate};
 use super::root::is_root;
@@ -8,16 +9,16 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-/// The user that owns nothing.
+/// The id of the user `nobody`.
 const NOBODY: u32 = 65_534;
-/// What a user may lock by default.
+/// The default limit on a user's locked memory.
 const LOCKED_BYTES: u64 = 8 << 20;
 
 fn os_result(is_done: bool) -> io::Result<()> {
     if is_done { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// Makes the process one of a user without rights, who may lock as much memory as users may.
+/// Runs the process as an unprivileged user with the default limit on locked memory.
 fn as_nobody(command: &mut Command) {
     let limit = || {
         let limit = libc::rlimit { rlim_cur: LOCKED_BYTES, rlim_max: LOCKED_BYTES };
@@ -48,7 +49,7 @@ fn full_tier_twenty_nodes_of_one_user_fit_into_what_a_user_may_lock() {
     let program = cluster.dir.join("quorate");
     Command::new("cp").arg(quorate().get_program()).arg(&program).succeed();
     cluster.programs.fill(Some(program));
-    // Twenty nodes share a few cores: none must be taken for dead because it waits for its turn.
+    // Twenty nodes share a few cores. A node that is waiting for the CPU must not be considered dead.
     cluster.set_all("raft", "election_min", "2s");
     cluster.set_all("raft", "election_max", "4s");
     give_to_nobody(&cluster.dir.clone());

@@ -1,7 +1,7 @@
-//! Load whose every answer is written down and held against what a store may answer: a lost write, a stale read, an increment that
-//! counts twice has no place in a linearizable history.
+//! Verified load: clients record every reply, and the history is checked for linearizability at the end. That
+//! reveals lost writes, stale reads and increments that count twice.
 //!
-//! The clients are those of the harness, and share nothing with the program but the checker.
+//! The clients are those of the harness. They share no code with the product except the checker.
 
 use super::harness::{Client, Cluster, Reply, await_some, await_true};
 use quorate_core::base::Prng;
@@ -15,20 +15,21 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Clients a node.
+/// The number of clients per node.
 const CLIENTS: usize = 2;
-/// Keys that are in use at a time: few enough that clients meet on them.
+/// The number of keys in use at a time. It is small, so that clients contend for them.
 const KEYS: u64 = 40;
-/// Operations after which other keys are used: a short history a key is soon checked.
+/// The clients move to new keys after this many operations, because short histories per key are quick to
+/// check.
 const OPERATIONS: u64 = 800;
 /// Bytes that pad a value.
 const PADDING: usize = 200;
-/// Between two commands of a client, so that a small machine has time for its nodes.
+/// The pause between two commands of a client, which leaves a small machine CPU time for the nodes.
 const PAUSE: Duration = Duration::from_millis(1);
-/// Until a history is undecided.
+/// The time limit for checking a history. After it the verdict is "undecided".
 const CHECK_WITHIN: Duration = Duration::from_secs(120);
 
-/// A write that was acknowledged: whose it was, when it was asked, and when it was answered.
+/// An acknowledged write: its client, and the times of its request and its reply.
 #[derive(Clone, Copy)]
 struct Written {
     client: u64,
@@ -36,7 +37,7 @@ struct Written {
     answered: Instant,
 }
 
-/// What all clients share.
+/// The state that all clients share.
 struct Shared {
     begun: Instant,
     /// The keys are spread over these prefixes.
@@ -53,7 +54,7 @@ pub struct Load {
     recorder: Recorder,
     history: SharedBuffer,
     clients: Vec<JoinHandle<()>>,
-    /// Who takes it, and where.
+    /// The id and address of each node or native client that gets load.
     places: Vec<(usize, String)>,
 }
 
@@ -80,22 +81,22 @@ impl Write for SharedBuffer {
 }
 
 impl Load {
-    /// Each client begins at a node of its own; when that goes away it goes on with the next.
+    /// Starts load on all nodes. Each client begins at its own node, and moves to the next if that one fails.
     pub fn start(cluster: &Cluster) -> Load {
         Load::through(cluster, (1..=cluster.clients.len()).collect())
     }
 
-    /// The same with keys that are spread over several prefixes.
+    /// Like `start`, with keys that are spread over several prefixes.
     pub fn with_prefixes(cluster: &Cluster, prefixes: &'static [&'static str]) -> Load {
         Load::of((1..).zip(cluster.clients.clone()).collect(), prefixes)
     }
 
-    /// The same through some nodes only.
+    /// Like `start`, through these nodes only.
     pub fn through(cluster: &Cluster, nodes: Vec<usize>) -> Load {
         Load::at(nodes.iter().map(|node| (*node, cluster.clients[node - 1].clone())).collect())
     }
 
-    /// The same through some nodes, or native clients, that are there.
+    /// Like `start`, through the nodes or native clients with these ids and addresses.
     pub fn at(places: Vec<(usize, String)>) -> Load {
         Load::of(places, &[""])
     }
@@ -128,7 +129,7 @@ impl Load {
         Load { _stop: Stop(shared.clone()), shared, recorder, history, clients, places }
     }
 
-    /// Waits until so many further writes are acknowledged.
+    /// Waits until `more` further writes are acknowledged.
     pub fn await_more(&self, more: usize) {
         let goal = self.acknowledged() + more;
         await_true(
@@ -137,7 +138,7 @@ impl Load {
         );
     }
 
-    /// Waits until each client has had so many further writes acknowledged: nobody is left out.
+    /// Waits until every client has had `more` further writes acknowledged, which shows that none is starved.
     pub fn await_each(&self, more: usize) {
         let since = Instant::now();
         let fewest = || {
@@ -153,23 +154,24 @@ impl Load {
         );
     }
 
-    /// Writes so far.
+    /// The number of acknowledged writes so far.
     pub fn acknowledged(&self) -> usize {
         self.shared.written.lock().expect("nobody panics in it").len()
     }
 
-    /// A fault begins now.
+    /// Marks the beginning of a fault.
     pub fn fault(&self, name: &str) -> Fault<'_> {
         Fault { load: self, name: name.to_string(), since: Instant::now() }
     }
 
-    /// Kills and starts all running nodes, and waits until so many further writes are acknowledged.
+    /// Kills and restarts all running nodes, and waits until `writes` further writes are acknowledged.
     pub fn survive_restart(&self, cluster: &mut Cluster, name: &str, writes: usize) {
         cluster.restart_all();
         self.fault(name).recovered(writes);
     }
 
-    /// Ends the load, reads every key through everybody who took it and runs, and checks the history of all of it.
+    /// Stops the load, reads every key through each running node or native client that got load, and checks
+    /// the whole history.
     pub fn finish(self, cluster: &Cluster) {
         self.shared.stop.store(true, Ordering::Relaxed);
         self.clients.into_iter().for_each(|client| client.join().expect("a client that ends"));
@@ -195,13 +197,14 @@ pub struct Fault<'a> {
 }
 
 impl Fault<'_> {
-    /// Only from now on a majority is there: the time before does not count as recovery.
+    /// Restarts the fault's clock, because the time without a majority does not count as recovery time.
     pub fn majority_is_back(&mut self) {
         self.since = Instant::now();
     }
 
-    /// Waits until so many writes are acknowledged that were asked since, and prints the line of the fault: how long at most no such
-    /// write was acknowledged. (When the first one was would say less: a partition takes a moment to be made, and lets some pass.)
+    /// Waits until `writes` writes that were sent after the fault began are acknowledged, and prints the
+    /// longest time without such an acknowledgement. The time to the first one would be misleading, because a
+    /// network split takes a moment to set up and lets some writes through.
     pub fn recovered(self, writes: usize) {
         let since = || -> Vec<Written> {
             let written = self.load.shared.written.lock().expect("nobody panics in it");
@@ -230,7 +233,7 @@ struct Worker {
 }
 
 fn name(prefixes: &[&str], epoch: u64, key: u64) -> String {
-    // Every fourth counts.
+    // Every fourth key is a counter.
     let kind = if key.is_multiple_of(4) { "counter" } else { "register" };
     format!("{}{kind}:{epoch}:{key}", prefixes[(key / 4) as usize % prefixes.len()])
 }
@@ -250,7 +253,7 @@ impl Worker {
         }
     }
 
-    /// Asks one thing and writes down what was answered.
+    /// Sends one command and records its reply.
     fn operate(&mut self, key: &str, counts: bool) {
         let is_read = self.random.chance(1, 2);
         self.writes += 1;
@@ -301,7 +304,7 @@ impl Worker {
     }
 }
 
-/// An error says that nothing happened, or that nobody knows; no other error may come.
+/// Classifies an error as a refusal (no effect) or an unknown outcome. Any other error fails the test.
 fn refused_or_unknown(text: &str) -> Outcome {
     let refusals = ["CLUSTERDOWN", "LOADING", "TRYAGAIN", "OVERLOADED"];
     match text.split(' ').next().unwrap_or_default() {
@@ -313,7 +316,7 @@ fn refused_or_unknown(text: &str) -> Outcome {
     }
 }
 
-/// Reads all keys through one of those who take load, asking again what was refused.
+/// Reads all keys through one node or native client, and retries refused reads.
 fn read_all((id, address): (usize, &str), keys: &[String], begun: Instant, mut writer: HistoryWriter) {
     for chunk in keys.chunks(200) {
         let read = || {
@@ -344,7 +347,7 @@ fn read_all((id, address): (usize, &str), keys: &[String], begun: Instant, mut w
     }
 }
 
-/// Ends a check that takes too long; that is then no proof of anything.
+/// Ends a check that takes too long. Such a check proves nothing.
 struct Bounded(Instant);
 
 impl Limits for Bounded {

@@ -1,4 +1,4 @@
-//! A PBFT group whose members and keys an operator changes while clients write, by the commands that an operator has.
+//! An operator changes the members and keys of a PBFT cluster with `quorate ctl`, while clients write.
 
 pub mod lifecycle;
 mod raft;
@@ -13,11 +13,12 @@ use quorate_runtime::http::client::ClientError;
 use serde_json::Value;
 use std::time::Duration;
 
-/// Writes after a change that show that the group goes on.
+/// The number of writes after a change that shows that the group still works.
 const ENOUGH: usize = 200;
 const WAIT: Duration = Duration::from_secs(20);
 
-/// A change that comes into force: who is in the group then. `ctl` waits for enough of them, this for all that run.
+/// Runs a reconfiguration that must succeed, and returns the new members. `ctl` waits only until enough nodes
+/// have applied it; this function waits for all running nodes.
 pub fn change(cluster: &Cluster, args: &[&str]) -> Vec<u64> {
     let output = cluster.ctl_ok(args);
     let now: Vec<u64> =
@@ -34,7 +35,7 @@ fn await_epoch(cluster: &Cluster, nodes: impl IntoIterator<Item = usize>, epoch:
     }
 }
 
-/// Why a change does not come into force.
+/// Runs a reconfiguration that must fail, and returns the reason.
 fn refusal(cluster: &Cluster, args: &[&str]) -> String {
     let (code, output, why) = cluster.ctl(args);
     assert!(code != Some(0), "{args:?}: {output}");
@@ -53,15 +54,16 @@ pub fn membership(answer: &Value) -> Membership {
     Membership::take(&mut &bytes[..]).expect("a membership")
 }
 
-/// Whom a node has links to.
+/// The peers to which a node has links.
 fn linked(cluster: &Cluster, node: usize) -> Vec<u64> {
     let standing = cluster.json(node, "/statusz");
     let up = standing["peers"].as_array().expect("peers").iter().filter(|peer| peer["up"] == true);
     up.filter_map(|peer| peer["node"].as_u64()).collect()
 }
 
-/// Who would have to run now are not those with whom the group began, whom a demonstration starts.
-fn is_no_demonstration(mut cluster: Cluster, members: [usize; 4]) {
+/// Checks that `quorate demo` refuses this directory. It starts the initial members, and those are no longer
+/// the current ones.
+fn assert_demo_refuses(mut cluster: Cluster, members: [usize; 4]) {
     members.iter().for_each(|node| assert_eq!(cluster.stop(*node), Some(0)));
     let (code, _, why) = quorate().args(["demo", "--dir"]).arg(&cluster.dir).run();
     let members = members.map(|node| node.to_string()).join(", ");
@@ -111,7 +113,7 @@ fn four_get_a_fifth_lose_one_replace_a_dead_one_and_change_a_key_under_load() {
     let fault = load.fault("a node is removed");
     assert_eq!(change(&cluster, &["members", "remove", "--id", "4"]), [1, 2, 3, 5]);
     fault.recovered(ENOUGH);
-    // It still runs, and is turned away.
+    // The removed node still runs, but its peers refuse it.
     await_true(
         || [1, 2, 3, 5].iter().all(|node| !linked(&cluster, *node).contains(&4)),
         || "the removed node has no link".to_string(),
@@ -121,7 +123,7 @@ fn four_get_a_fifth_lose_one_replace_a_dead_one_and_change_a_key_under_load() {
     super::users::fails(&mut cluster.client(4), "SET k v", "this node was removed");
     assert_eq!(cluster.stop(4), Some(0));
 
-    // The fifth counts: with the third dead, the group of four has no more than it needs.
+    // Node 5 counts towards the quorum: with node 3 dead, the group of four needs all its other members.
     cluster.kill(3);
     let sixth = cluster.join(6);
     let fault = load.fault("a dead node is replaced");
@@ -145,7 +147,7 @@ fn four_get_a_fifth_lose_one_replace_a_dead_one_and_change_a_key_under_load() {
         );
     }
 
-    // Nobody's configuration says who is in the group now.
+    // No configuration file lists the current members any more.
     load.survive_restart(&mut cluster, "kill -9 of all members; started again", ENOUGH);
     await_epoch(&cluster, [1, 2, 5, 6], &4.into());
     cluster.await_all();
@@ -157,10 +159,10 @@ fn four_get_a_fifth_lose_one_replace_a_dead_one_and_change_a_key_under_load() {
     };
     await_some(stands, || format!("`ctl status` finds all four: {:?}", cluster.ctl(["status"])));
     load.finish(&cluster);
-    is_no_demonstration(cluster, [1, 2, 5, 6]);
+    assert_demo_refuses(cluster, [1, 2, 5, 6]);
 }
 
-/// What a thief of the old key file has.
+/// A stolen copy of the old key file is useless.
 #[test]
 fn a_node_that_shows_a_key_of_an_earlier_epoch_is_refused() {
     let mut cluster = Cluster::start_pbft("members-keys", 4);
@@ -176,12 +178,12 @@ fn a_node_that_shows_a_key_of_an_earlier_epoch_is_refused() {
     std::fs::rename(&aside, &next).expect("it is ours");
     cluster.start_node(3);
     cluster.await_all();
-    // What a thief of the operator's key has.
+    // A stolen operator key is useless after its rotation.
     let operator = cluster.dir.join("operator.next").display().to_string();
     change(&cluster, &["keys", "rotate-operator", "--to", &operator]);
     let stolen = refusal(&cluster, &["keys", "rotate", "--id", "3"]);
     assert!(stolen.contains("but the operator key of epoch 2 is"), "{stolen}");
-    // The next change makes the key that is in force the first one, and another the next.
+    // The next rotation replaces the first key file with the current key, and creates a new next key.
     change(&cluster, &["keys", "rotate", "--id", "3", "--operator-key", &operator]);
     cluster.await_all();
 }
@@ -199,7 +201,7 @@ fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure(
         non_member.contains("node 9 is not a member; the members of epoch 0 are 1, 2, 3, 4"),
         "{non_member}"
     );
-    // Others may come to lead meanwhile.
+    // Retries, because the primary may change meanwhile.
     let out_of_turn = || {
         let leader = cluster.await_leader();
         let after = |steps: usize| (leader - 1 + steps) % 4 + 1;
@@ -219,7 +221,8 @@ fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure(
         refusal(&cluster, &["keys", "rotate", "--id", "1", "--operator-key", &foreign.display().to_string()]);
     assert!(other.contains("pass the right file with --operator-key"), "{other}");
 
-    // What the tool refuses to make, somebody who has the token may make by hand: the nodes look for themselves.
+    // Anyone with the admin token can build by hand a request that `ctl` refuses to make, so the nodes check
+    // requests themselves.
     change(&cluster, &["keys", "rotate", "--id", "1"]);
     let now = members(&cluster, 1);
     let now_in = membership(&now);
@@ -250,7 +253,7 @@ fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure(
     let elsewhere = why(&reconfig(2, ClusterId([9; 16])), &operator);
     assert!(elsewhere.contains("the request is for cluster"), "{elsewhere}");
 
-    // Handed in until it is in force, it is never refused for its own sake.
+    // A valid request is submitted until it takes effect. It may time out, but is never refused.
     let again = || {
         if let Err(why) = hand_in(&reconfig(2, cluster_id), 1, &operator) {
             assert!(why.to_string().contains("no answer within"), "{why}");
@@ -261,7 +264,7 @@ fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure(
     await_epoch(&cluster, 1..=4, &2.into());
     cluster.await_all();
 
-    // Of two at once one comes into force.
+    // Of two concurrent requests, only one takes effect.
     let other = ReconfigRequest {
         membership: Membership { faulty: 0, ..reconfig(3, cluster_id).membership },
         ..reconfig(3, cluster_id)
@@ -276,7 +279,7 @@ fn what_an_operator_may_not_do_and_what_others_may_not_is_refused_with_its_cure(
     assert!(early.contains("`quorate ctl members add` writes"), "{early}");
 }
 
-/// The native clients of a cluster, and where they take load.
+/// Starts these native clients, and returns them with their ids and addresses.
 pub fn native(cluster: &Cluster, ids: &[u8]) -> (Vec<ClientProcess>, Vec<(usize, String)>) {
     let clients: Vec<ClientProcess> = ids.iter().map(|id| cluster.start_client(*id)).collect();
     let places = ids.iter().zip(&clients).map(|(id, client)| (usize::from(*id), client.address.clone()));
@@ -304,14 +307,15 @@ fn full_tier_native_clients_go_on_while_the_first_members_are_replaced_to_the_la
     let fault = load.fault("native clients: the keys of a later member are changed");
     assert_eq!(change(&cluster, &["keys", "rotate", "--id", "6"]), [5, 6, 7, 8]);
     fault.recovered(ENOUGH);
-    // Of four that they never heard of at their start, one may fail.
+    // The clients tolerate the failure of one of four members that they did not know at their start.
     let fault = load.fault("native clients: kill -9 of a later member");
     cluster.kill(8);
     fault.recovered(ENOUGH);
     load.finish(&cluster);
     drop(clients);
 
-    // Nobody is left whom a configuration names. Those who came later have handed on how they came about, and it needs no trust.
+    // No member from the configuration files is left. The later members provide the chain of
+    // reconfigurations, which a client verifies without trusting them.
     let charter = cluster.dir.join("members.charter").display().to_string();
     let (code, output, why) = cluster.ctl(["members", "charter", "--to", &charter]);
     assert_eq!((code, &output["epoch"]), (Some(0), &5.into()), "{why}");
@@ -319,7 +323,7 @@ fn full_tier_native_clients_go_on_while_the_first_members_are_replaced_to_the_la
     let written = || later.client().command(&["SET", "key", "value"]).ok().filter(|r| *r == Reply::ok());
     await_some(written, || "a client that begins now".to_string());
 
-    // Another one is let in, and the first of them has to go.
+    // Another native client is admitted, and the first one is removed.
     let key = cluster.dir.join("client-66.key");
     change(&cluster, &["members", "add-client", "--id", "66", "--key-file", &key.display().to_string()]);
     let key = key.with_extension("charter").display().to_string();
@@ -336,7 +340,7 @@ fn full_tier_native_clients_go_on_while_the_first_members_are_replaced_to_the_la
 }
 
 #[test]
-fn full_tier_verified_answers_and_fast_reads_follow_how_many_may_lie() {
+fn full_tier_verified_answers_and_fast_reads_follow_a_change_of_f() {
     let mut cluster = Cluster::init_pbft("members-verify", 4, 1)
         .with("group", "verify", true)
         .with("group", "fast_reads", true)
@@ -360,7 +364,7 @@ fn full_tier_verified_answers_and_fast_reads_follow_how_many_may_lie() {
     let fault = load.fault("verified: kill -9 of two of seven of which two may lie");
     [3, 4].into_iter().for_each(|node| cluster.kill(node));
     fault.recovered(ENOUGH);
-    // Five of seven had to agree; of the four that are left, three.
+    // The quorum was five of seven. Of the four nodes that remain, it is three.
     for id in ["3", "4", "5"] {
         let fault = load.fault(&format!("verified: node {id} is removed, 1 may lie"));
         change(&cluster, &["members", "remove", "--id", id, "--f", "1"]);

@@ -1,4 +1,4 @@
-//! What clients can make a node hold.
+//! The memory that clients can make a node use.
 
 use super::harness::{Client, Cluster, Reply, await_true};
 
@@ -9,7 +9,7 @@ pub fn peak_bytes(cluster: &Cluster, node: usize) -> usize {
     status_bytes(cluster, node, "VmHWM:")
 }
 
-/// The same without the program's code, whose size depends on the build.
+/// Like `peak_bytes`, without the program's code, whose size depends on the build.
 pub fn peak_data_bytes(cluster: &Cluster, node: usize) -> usize {
     peak_bytes(cluster, node) - status_bytes(cluster, node, "RssFile:")
 }
@@ -29,14 +29,15 @@ fn pipelines_of_long_replies_take_bounded_memory_and_are_answered_whole() {
 
 /// Replies are held back until other nodes have confirmed them.
 #[test]
-fn full_tier_so_they_do_in_a_pbft_group_that_verifies_them() {
+fn full_tier_long_verified_replies_take_bounded_memory_under_pbft() {
     let cluster = Cluster::init_pbft("long-verified", 4, 0);
     cluster.set_all("group", "verify", true);
     ask_for_long_replies(cluster);
 }
 
-/// Seven bytes ask for a megabyte: on each way that a value can take to a client (a read index, the log behind a write, a write that
-/// returns what was there), and by clients that take nothing for as long as somebody else is served.
+/// Pipelines requests of seven bytes whose replies have a megabyte. It covers each path of a value to a
+/// client: a ReadIndex read, a read in the log behind a write, and a write that returns the old value. The
+/// clients read no replies while another client is being served.
 fn ask_for_long_replies(cluster: Cluster) {
     const EACH: usize = 200;
     let cluster = cluster.with_long_timeouts().serving();

@@ -1,4 +1,4 @@
-//! What operators read of a node under load: every stage is timed, and the text is what Prometheus takes.
+//! The metrics of a node under load: every stage of a write is timed, and the text is valid for Prometheus.
 
 mod browser;
 mod console;
@@ -32,8 +32,8 @@ fn sample(line: &str) -> Option<Sample<'_>> {
     is_name.then_some(Sample { name, labels, value: value.parse().ok()? })
 }
 
-/// Panics unless `text` obeys the exposition format: each family announced once, its samples together behind that, no series twice,
-/// buckets that do not fall and end with their count.
+/// Panics unless `text` obeys the exposition format: each family is declared once and followed by all its
+/// samples, no series appears twice, and histogram buckets never decrease and end with the count.
 fn assert_is_prometheus(text: &str) {
     let (mut families, mut series) = (BTreeMap::new(), BTreeSet::new());
     let mut family = String::new();
@@ -70,7 +70,7 @@ fn assert_is_prometheus(text: &str) {
     assert!(text.ends_with('\n'));
 }
 
-/// Panics unless whatever is a group's says which, and whatever a shard's groups share says of which shard.
+/// Panics unless each per-group metric has a group label, and each per-shard metric a shard label.
 fn assert_is_labelled(text: &str) {
     const OF_A_GROUP: [&str; 6] = [
         "quorate_store_",
@@ -97,7 +97,7 @@ fn assert_is_labelled(text: &str) {
     assert!(20 <= of_groups && 10 <= of_shards, "{of_groups} {of_shards}");
 }
 
-/// How often each stage was timed.
+/// The number of samples of each stage.
 fn stages(text: &str) -> BTreeMap<&'static str, f64> {
     let count = |stage: &'static str| {
         let label = format!("stage=\"{stage}\"");
@@ -118,7 +118,8 @@ fn every_stage_of_a_write_is_timed_and_prometheus_can_read_it() {
     let service = &cluster.admins[leader - 1];
     let text = await_some(
         || {
-            // The load may be another node's; the leader's own clients make its front and its replies work.
+            // The load may go through other nodes. The leader times its front end and its replies only for
+            // its own clients.
             client.call(["INCR", "metrics"]);
             let (status, text) = http_get(service, "/metrics")?;
             assert_eq!(status, 200);

@@ -1,4 +1,5 @@
-//! Native clients of a PBFT group: real processes that ask every replica.
+//! Native clients of a PBFT group, as real processes. A native client sends its requests to the replicas
+//! itself and compares their replies.
 
 use super::harness::{Client, Cluster, Reply, Run, await_some};
 use quorate_core::crypto::SecretKey;
@@ -9,7 +10,8 @@ fn start(name: &str, settings: &[(&str, toml::Value)]) -> Cluster {
     cluster.elected()
 }
 
-/// Counts up until `goal` increments are answered. A number that comes twice, or goes missing without a word, breaks exactly once.
+/// Sends `goal` increments. A number that is returned twice, or skipped without an unknown outcome, violates
+/// exactly-once execution.
 fn count_up(client: &mut Client, key: &str, last: &mut i64, goal: i64) {
     let mut unknown = 0;
     for _ in 0..goal {
@@ -63,7 +65,7 @@ fn outlives_the_primary(mut cluster: Cluster) {
     count_up(&mut client, "count", &mut last, 50);
     let other = cluster.start_client(65);
     assert_eq!(other.client().ask(["GET", "count"]), Reply::bulk(&last.to_string()));
-    // Two clients are two origins: neither takes the other's place.
+    // Two clients are two origins with separate sessions, so neither displaces the other.
     count_up(&mut other.client(), "count", &mut last, 10);
     count_up(&mut client, "count", &mut last, 10);
     drop(other);
@@ -104,14 +106,14 @@ fn a_client_reloads_its_password() {
 }
 
 #[test]
-fn a_client_whom_no_operator_has_let_in_is_told_so() {
+fn an_unauthorised_client_is_told_why_it_is_refused() {
     let cluster = start("stranger", &[]);
     let key = cluster.dir.join("stranger.key");
     std::fs::write(&key, format!("{}\n", "5a".repeat(32))).unwrap();
     let (code, _, said) =
         cluster.configured(1, "client --listen 127.0.0.1:0").arg("--key-file").arg(&key).run();
     assert!(code != Some(0) && said.contains("[[cluster.clients]]"), "{said}");
-    // A key of its own making, and a configuration of its own making: the nodes know neither.
+    // The client makes up its own key and configuration, which the nodes do not know.
     let (config, text) = (cluster.config_path(1), std::fs::read_to_string(cluster.config_path(1)).unwrap());
     let known = cluster.config(1)["cluster"]["clients"][0]["key"].as_str().unwrap().to_string();
     let own = SecretKey::parse(&"5a".repeat(32)).unwrap().public().to_string();
@@ -135,7 +137,7 @@ fn fast_reads_see_what_was_acknowledged_anywhere_and_go_on_without_f_replicas() 
         let text = round.to_string();
         let writer = if round % 2 == 0 { &mut native } else { &mut redis };
         writer.ask_until(["SET", "key", &text], Reply::is_ok);
-        // Asked after the write was acknowledged, to this client or to a node's.
+        // This read starts after the write was acknowledged, to this client or to a client of a node.
         assert_eq!(native.ask("GET key"), Reply::bulk(&text));
     }
 }
@@ -165,7 +167,7 @@ fn a_native_client_fills_no_node_beyond_maxmemory_and_one_restart_after_another_
     cluster.await_all();
     let outside = cluster.start_client(64);
     (20..30).for_each(|key| assert_eq!(write(&mut outside.client(), key), Reply::ok()));
-    // What was refused before is refused again by whoever reads it back.
+    // A node that replays its log refuses the same writes that it refused before.
     for node in 1..=4 {
         assert_eq!(cluster.client(node).ask(["DBSIZE"]), Reply::Integer(21));
     }

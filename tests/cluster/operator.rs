@@ -1,11 +1,11 @@
-//! What an operator asks of a running cluster.
+//! An operator's commands on a running cluster: leader transfers, and errors in JSON.
 
 use super::harness::{Cluster, Reply, Run, await_true, quorate};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
-/// `quorate ctl leader transfer`: the exit code, and what was said.
+/// Runs `quorate ctl leader transfer`, and returns its exit code and output.
 fn transfer(cluster: &Cluster, to: &str, token: Option<&str>) -> (Option<i32>, String) {
     let mut command = cluster.configured(1, "ctl");
     command.args(["leader", "transfer", "--to", to]);
@@ -16,7 +16,7 @@ fn transfer(cluster: &Cluster, to: &str, token: Option<&str>) -> (Option<i32>, S
 }
 
 #[test]
-fn leadership_moves_as_wished_and_no_client_notices() {
+fn leadership_is_transferred_and_no_client_notices() {
     let cluster = Cluster::start("transfer", 3);
     let (stop, count) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicI64::new(0)));
     let clients: Vec<_> = (1..=3)
@@ -38,7 +38,7 @@ fn leadership_moves_as_wished_and_no_client_notices() {
     };
     for to in ["1", "2", "3", "1"] {
         more();
-        // A node that cannot keep up at this moment does not take over; the next try finds it.
+        // A node that is lagging at this moment does not take over, so the transfer is retried.
         let led = || {
             let (code, said) = transfer(&cluster, to, None);
             let done = code == Some(0) && said.contains(&format!("node {to} leads term"));
@@ -57,7 +57,7 @@ fn leadership_moves_as_wished_and_no_client_notices() {
 }
 
 #[test]
-fn a_wish_that_cannot_come_true_is_refused_with_the_reason() {
+fn an_impossible_transfer_is_refused_with_the_reason() {
     let cluster = Cluster::start("wish", 3);
     cluster.await_leader();
     let (code, said) = transfer(&cluster, "9", None);

@@ -1,17 +1,18 @@
-//! Partitions: each node in a network namespace of its own, and packets dropped between them, under verified load. Clients reach
-//! every node all the while, so those of a node that is cut off ask it what it must not answer.
+//! Network splits under verified load. Each node runs in its own network namespace, and packets between them
+//! are dropped. Clients can always reach every node, so a node that is cut off gets requests that it must not
+//! answer.
 
 use super::harness::Cluster;
 use super::load::Load;
 use super::root::Network;
 use std::time::Duration;
 
-/// Writes after a fault that show that it is overcome.
+/// The number of writes after a fault that shows that the cluster has recovered.
 const ENOUGH: usize = 200;
-/// How fast a network flaps: about as long as an election takes, so that it is often cut in the middle of one.
+/// The period of a flapping network. It is about the length of an election, so that cuts often interrupt one.
 const FLAP: Duration = Duration::from_millis(150);
 
-/// Drops packets, given who leads.
+/// Sets up a network split, given the current leader.
 type Cut = fn(&Network, &Cluster, usize);
 
 const LEADER_ALONE: (&str, Cut) =
@@ -25,7 +26,7 @@ const LEADER_MUTE: (&str, Cut) = ("one way: nobody hears the leader", |network, 
     cluster.others(leader).iter().for_each(|other| network.drop_packets(leader, *other));
 });
 
-/// Cuts the network in one way after another, under load; each time there are enough left who hear each other.
+/// Applies each split in turn, under load. Each leaves a connected quorum.
 fn endure(network: &Network, cluster: &Cluster, faults: &[(&str, Cut)]) {
     let load = Load::start(cluster);
     load.await_more(ENOUGH);
@@ -41,7 +42,7 @@ fn endure(network: &Network, cluster: &Cluster, faults: &[(&str, Cut)]) {
 }
 
 #[test]
-fn partitions_of_the_leader_and_of_a_minority() {
+fn network_splits_that_cut_off_the_leader_or_a_minority() {
     let Some(network) = Network::make(5) else { return };
     let cluster = Cluster::start_apart("parted", 5, &network, &[]);
     let faults: [(&str, Cut); 5] = [
@@ -60,9 +61,9 @@ fn partitions_of_the_leader_and_of_a_minority() {
     endure(&network, &cluster, &faults);
 }
 
-/// Four that bear a liar need three who hear each other.
+/// A group of four that tolerates one Byzantine node needs three connected nodes.
 #[test]
-fn partitions_of_a_pbft_primary_and_of_a_backup() {
+fn network_splits_that_cut_off_a_pbft_primary_or_a_backup() {
     let Some(network) = Network::make(4) else { return };
     let cluster = Cluster::start_apart("parted-pbft", 4, &network, &["--protocol", "pbft"]);
     let backup: (&str, Cut) = ("a backup, cut off from three", |network, cluster, leader| {
@@ -73,7 +74,7 @@ fn partitions_of_a_pbft_primary_and_of_a_backup() {
 }
 
 #[test]
-fn a_flapping_partition() {
+fn a_flapping_network_split() {
     let Some(network) = Network::make(5) else { return };
     let cluster = Cluster::start_apart("flapping", 5, &network, &[]);
     let load = Load::start(&cluster);

@@ -1,9 +1,9 @@
-//! PBFT groups of real processes: as many crashes as a group bears liars, and all at once, under load whose every answer is checked.
+//! PBFT clusters of real processes under verified load: `f` nodes crash, and then all nodes at once.
 
 use super::harness::Cluster;
 use super::load::Load;
 
-/// Writes after a fault that show that it is overcome.
+/// The number of writes after a fault that shows that the cluster has recovered.
 const ENOUGH: usize = 200;
 
 fn start(name: &str, nodes: usize) -> Cluster {
@@ -14,9 +14,9 @@ fn started(cluster: Cluster) -> Cluster {
     cluster.with("group", "protocol", "pbft").elected()
 }
 
-/// The primary of four is among them, whoever that is by then.
+/// The crashed nodes include the current primary.
 #[test]
-fn four_that_bear_a_liar_outlive_crashes_orderly_ends_and_the_end_of_all() {
+fn four_nodes_survive_crashes_graceful_stops_and_a_crash_of_all() {
     let mut cluster = start("pbft", 4);
     let (status, standing) = cluster.http_get(1, "/statusz").expect("it lives");
     assert!(status == 200 && standing.contains("\"protocol\": \"pbft\""), "{standing}");
@@ -42,9 +42,9 @@ fn four_that_bear_a_liar_outlive_crashes_orderly_ends_and_the_end_of_all() {
     load.finish(&cluster);
 }
 
-/// Sixteen bear five: as many are killed at once, the primary among them, and come back.
+/// Sixteen nodes tolerate five faults. Five are killed at once, including the primary, and then restarted.
 #[test]
-fn full_tier_sixteen_that_bear_five_liars_outlive_the_crash_of_five() {
+fn full_tier_sixteen_nodes_survive_the_crash_of_five() {
     let mut cluster = start("pbft-sixteen", 16);
     let load = Load::through(&cluster, (13..=16).collect());
     load.await_more(ENOUGH);
@@ -56,10 +56,11 @@ fn full_tier_sixteen_that_bear_five_liars_outlive_the_crash_of_five() {
     load.finish(&cluster);
 }
 
-/// How long another process has the primary's core.
+/// How long the primary is paused, as if another process had its core.
 const PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
 
-/// A busy machine makes a pause longer, and the time-outs of the others shorter: that may cost a view now and then.
+/// A busy machine can prolong a pause beyond the other nodes' timeouts, so an occasional view change is
+/// tolerated.
 #[test]
 fn full_tier_a_primary_that_stands_still_for_a_tenth_of_a_second_keeps_its_view() {
     const ROUNDS: usize = 7;

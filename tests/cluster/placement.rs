@@ -1,9 +1,10 @@
-//! Nodes whose roles are spread over several threads: the same agents, other rings between them.
+//! Nodes whose roles are spread over several threads. The agents are the same, and only the rings between
+//! them differ.
 
 use super::harness::{Cluster, Reply, Run, await_true, quorate};
 use super::load::Load;
 
-/// Writes with nothing wrong, and after a fault.
+/// The number of writes before a fault, and after it.
 const ENOUGH: usize = 300;
 
 pub(super) fn core_threads(cluster: &Cluster, node: usize) -> usize {
@@ -14,8 +15,8 @@ pub(super) fn core_threads(cluster: &Cluster, node: usize) -> usize {
 }
 
 #[test]
-fn roles_on_several_threads_keep_every_promise_under_load() {
-    // Signatures are checked on a core of their own, and the replica shares one with the sockets of peers.
+fn roles_on_several_threads_stay_linearizable_under_load() {
+    // Signatures are checked on a dedicated core, and the replica shares a core with the peer sockets.
     let chosen = "log, seal, reply take store, open, tx replica rx";
     for (protocol, nodes, cores) in
         [("raft", 3, "2"), ("raft", 3, "8"), ("pbft", 4, "9"), ("pbft", 4, chosen)]

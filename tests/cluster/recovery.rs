@@ -1,4 +1,5 @@
-//! Starts: a log that is longer than what a node may keep of it in memory, and one that nobody waited for.
+//! Starting a node: a log that is larger than the node may keep in memory, damaged snapshots, clients that
+//! connect early, and a log that was never synced.
 
 use super::harness::{Client, Cluster, Reply, await_some, await_true};
 use super::memory::peak_data_bytes;
@@ -13,7 +14,7 @@ const KEYS: usize = 50;
 fn key(write: usize) -> String {
     format!("k{}", write % KEYS)
 }
-/// A value that names the write.
+/// A value that contains the number of the write.
 fn value(write: usize) -> String {
     format!("{write:08}").repeat(VALUE_BYTES / 8)
 }
@@ -29,7 +30,8 @@ fn fill(cluster: &Cluster, leader: usize) {
     }
 }
 
-/// Until the node answers reads: before, it says why not, and goes on answering what needs no data.
+/// Waits until the node answers reads. Until then it must reply `LOADING`, and still answer commands that
+/// need no data.
 fn await_loaded(cluster: &Cluster, node: usize) {
     let mut client = cluster.client(node);
     let last = WRITES - 1;
@@ -58,10 +60,12 @@ fn a_start_reads_a_long_log_in_little_memory() {
     let logged = WRITES * VALUE_BYTES;
     let segments = std::fs::read_dir(cluster.data_dir(leader).join("wal")).expect("the log").count();
     assert!(logged <= segments * (4 << 20), "no snapshot has freed any of {segments} segments");
-    // One of three, then all at once: nobody is there to send a snapshot, nor even to say what is committed.
+    // First one node of three, then all at once. In the second case no peer can send a snapshot or the commit
+    // index.
     let follower = leader % 3 + 1;
     for victims in [vec![follower], vec![1, 2, 3]] {
-        // The service plane closes its connections first, which must not keep the next life from listening.
+        // The admin endpoint closes its connections first. Their TIME_WAIT state must not keep the restarted
+        // node from listening.
         victims.iter().for_each(|node| cluster.await_status(*node, "/readyz", 200));
         victims.iter().for_each(|node| cluster.kill(*node));
         victims.iter().for_each(|node| cluster.start_node(*node));
@@ -79,7 +83,8 @@ fn a_start_reads_a_long_log_in_little_memory() {
     }
 }
 
-/// One node with a snapshot and some log behind it, killed; where its newest snapshot lies.
+/// Creates a single node with a snapshot and some log after it, and kills it. Also returns the path of its
+/// newest snapshot.
 fn with_snapshot(name: &str) -> (Cluster, PathBuf) {
     let mut cluster = Cluster::init(name, 1);
     cluster.set(1, "raft", "snapshot_threshold", 100);
@@ -98,7 +103,7 @@ fn with_snapshot(name: &str) -> (Cluster, PathBuf) {
         0.0 < cluster.metric(1, "log_floor_slot")
     };
     await_true(cut, || "the log is cut for a snapshot".to_string());
-    // What is acknowledged now lies behind the cut on the disk.
+    // Once this write is acknowledged, it is on disk after the point where the log was compacted.
     set();
     cluster.kill(1);
     let newest = snapshots().expect("it was there");
@@ -120,7 +125,7 @@ fn a_damaged_snapshot_is_refused_with_its_place_and_its_cure_where_nothing_else_
     for part in [&name(&snapshot), "is damaged", "the block in bytes 36 to", "Cure:"] {
         assert!(said.contains(part), "{part}: {said}");
     }
-    // Something else holds it: a newer one that is damaged costs a warning.
+    // If an older snapshot is intact, a damaged newer one causes only a warning.
     std::fs::write(&snapshot, &whole).expect("it is ours");
     let newer = snapshot.with_file_name("snapshot-1-999999999.qs");
     std::fs::write(&newer, &whole[..whole.len() / 2]).expect("a file");
@@ -132,13 +137,14 @@ fn a_damaged_snapshot_is_refused_with_its_place_and_its_cure_where_nothing_else_
     assert!(said.contains(&name(&newer)) && said.contains("no data is lost"), "{said}");
 }
 
-/// Starts the node with a pipe in the place of its snapshot, so that it comes no further than the test lets it.
+/// Starts the node with a pipe in place of its snapshot, so that the test controls how far the start gets.
 fn held_at_its_snapshot(cluster: &Cluster, snapshot: &PathBuf) -> (Process, Vec<u8>, Client) {
     let bytes = super::snapshots::plain(snapshot);
     std::fs::remove_file(snapshot).expect("it is ours");
     assert!(Command::new("mkfifo").arg(snapshot).status().expect("mkfifo runs").success());
     let node = cluster.spawn_node(1);
-    // The socket of the last life may take a connection, and lose it, until the kernel is done with it.
+    // The socket of the killed process may still accept a connection and then drop it, until the kernel has
+    // closed it.
     let answered = || {
         let mut client = cluster.client(1);
         client.command(&["ROLE"]).ok().map(|_| client)
@@ -148,12 +154,12 @@ fn held_at_its_snapshot(cluster: &Cluster, snapshot: &PathBuf) -> (Process, Vec<
 }
 
 #[test]
-fn who_comes_before_the_log_is_read_back_is_told_so_and_served_later_on_the_same_connection() {
+fn an_early_client_gets_loading_and_is_served_later_on_the_same_connection() {
     let (mut cluster, snapshot) = with_snapshot("early");
     let (node, bytes, mut client) = held_at_its_snapshot(&cluster, &snapshot);
     cluster.nodes[0] = Some(node);
     let mut ask = |argv: &[&str]| client.call(argv);
-    // PING among them, as with Redis: it asks whether the server can be used.
+    // As in Redis, PING also gets this error, because it asks whether the server is usable.
     assert!(ask(&["PING"]).is_error("LOADING "));
     assert!(ask(&["GET", "greeting"]).is_error("LOADING "));
     assert!(ask(&["SET", "greeting", "too early"]).is_error("LOADING "));
@@ -161,7 +167,7 @@ fn who_comes_before_the_log_is_read_back_is_told_so_and_served_later_on_the_same
     assert!(String::from_utf8_lossy(&info).contains("\r\nloading:1\r\n"));
     let Reply::Array(role) = ask(&["ROLE"]) else { panic!("ROLE is answered") };
     assert_eq!(role[0], Reply::bulk("slave"));
-    // What stock clients say first.
+    // The commands that stock clients send first must work.
     assert!(matches!(ask(&["HELLO", "2"]), Reply::Array(_)));
     assert_eq!(ask(&["CLIENT", "SETNAME", "early"]), Reply::ok());
 
@@ -184,7 +190,7 @@ fn a_node_that_still_reads_its_log_back_ends_in_order_when_asked() {
     assert_eq!(client.reply().map_err(|error| error.kind()), Err(std::io::ErrorKind::UnexpectedEof));
 }
 
-/// Under `durability = "none"` nobody waits for the log but whoever ends in order.
+/// With `durability = "none"`, only a graceful shutdown waits for the log.
 #[test]
 fn a_node_that_syncs_nothing_loses_nothing_when_it_ends_in_order() {
     let mut cluster = Cluster::init("volatile", 1);

@@ -1,5 +1,5 @@
-//! What only root may make: small file systems, and networks of network namespaces. All of it goes when its value is dropped, also
-//! after a panic; what a killed run left behind goes when the next one begins.
+//! Fixtures that need root: small file systems, and networks of network namespaces. Each is removed when its
+//! value is dropped, also after a panic. The leftovers of a killed run are removed when the next run begins.
 
 use super::harness::{Run, has};
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ impl Mounted {
     pub fn tmpfs(at: &Path, bytes: u64) -> Mounted {
         Mounted::of("tmpfs", &format!("size={bytes}"), at)
     }
-    /// A file system in memory that knows no direct I/O.
+    /// An in-memory file system without direct I/O.
     pub fn ramfs(at: &Path) -> Mounted {
         Mounted::of("ramfs", "mode=700", at)
     }
@@ -49,15 +49,16 @@ impl Drop for Mounted {
 /// A namespace for each node, all on one bridge; this process is on the bridge too.
 pub struct Network {
     nodes: usize,
-    /// The third and second byte of its addresses, so that two runs do not meet.
+    /// The first three bytes of its addresses. They depend on the process id, so that two runs do not
+    /// collide.
     subnet: String,
-    /// Names are of this process: it has one network at a time.
+    /// The names contain the process id, so a process can have only one network at a time.
     _only: MutexGuard<'static, ()>,
 }
 
 static ONLY: Mutex<()> = Mutex::new(());
 
-/// What names of ours begin with, before the number of the process that made them.
+/// The prefix of the namespaces' names. The process id follows it.
 const SPACE: &str = "quorate-test-";
 /// The chain that drops packets.
 const CHAIN: [&str; 4] = ["inet", "quorate", "input", "drop"];
@@ -71,13 +72,13 @@ fn must(program: &str, args: &str) {
 }
 
 impl Network {
-    /// None, with a line that says why, where it cannot be made.
+    /// Creates the network. Prints the reason and returns `None` if that is not possible here.
     pub fn make(nodes: usize) -> Option<Network> {
         if !is_root() || !has("ip") || !has("nft") {
             crate::skip("network namespaces need root, ip (iproute2) and nft (nftables)");
             return None;
         }
-        // A test that panicked has taken its network down all the same.
+        // Poisoning is harmless, because a test that panicked has still removed its network.
         let only = ONLY.lock().unwrap_or_else(PoisonError::into_inner);
         remove_leftovers();
         let process = std::process::id();
@@ -127,13 +128,13 @@ impl Network {
         format!("qv{}n{node}", std::process::id())
     }
 
-    /// Nothing of what `from` sends reaches `to`; the other way is open.
+    /// Drops all packets from `from` to `to`. The other direction stays open.
     pub fn drop_packets(&self, from: usize, to: usize) {
         let [family, table, chain, verdict] = CHAIN;
         self.nft(to, &format!("add rule {family} {table} {chain} ip saddr {} {verdict}", self.host(from)));
     }
 
-    /// Nodes of the two sides do not hear each other.
+    /// Drops all packets between the two sides.
     pub fn part(&self, one: &[usize], other: &[usize]) {
         for (a, b) in one.iter().flat_map(|a| other.iter().map(move |b| (*a, *b))) {
             self.drop_packets(a, b);
@@ -141,7 +142,7 @@ impl Network {
         }
     }
 
-    /// All hear each other again.
+    /// Restores all links.
     pub fn mend(&self) {
         let [family, table, chain, _] = CHAIN;
         (1..=self.nodes).for_each(|node| self.nft(node, &format!("flush chain {family} {table} {chain}")));
@@ -157,7 +158,7 @@ impl Drop for Network {
     }
 }
 
-/// Removes what runs left that were killed.
+/// Removes the leftovers of runs that were killed.
 fn remove_leftovers() {
     let spaces = String::from_utf8_lossy(&run("ip", "netns list").stdout).into_owned();
     for space in spaces.lines().filter_map(|line| line.split(' ').next()) {

@@ -1,14 +1,14 @@
-//! Five nodes behind `quorate proxy`, a link for each pair, under verified load.
+//! Five nodes under verified load, with `quorate proxy` shaping the link between each pair.
 
 use super::harness::{Client, Cluster, Reply};
 use super::load::Load;
 use quorate_bench::proxy::{Shape, control};
 use quorate_bench::wan::{self, Wan};
 
-/// Writes after a fault that show that it is overcome.
+/// The number of writes after a fault that shows that the cluster has recovered.
 const ENOUGH: usize = 100;
 
-/// What every link is like at its worst.
+/// The worst conditions of any link.
 const LATE: &str = "latency=50ms,jitter=50ms";
 
 fn set(proxy: &Wan, links: &str, shape: &str) {
@@ -20,7 +20,7 @@ fn set(proxy: &Wan, links: &str, shape: &str) {
 fn late_stalled_cut_and_flipped_links() {
     let mut cluster = Cluster::init("proxy", 5);
     let proxy = cluster.proxy(&Shape::default());
-    // As an operator would set them up for the worst that comes.
+    // Sets the timeouts that an operator would choose for those conditions.
     for node in 1..=5 {
         for (key, value) in wan::settings(&Shape::parse(LATE).expect("a shape")) {
             cluster.set(node, "raft", key.strip_prefix("raft.").expect("a setting of Raft"), value);
@@ -58,12 +58,12 @@ fn late_stalled_cut_and_flipped_links() {
     load.finish(&cluster);
 }
 
-/// 1,024 commands in flight over links that carry a few megabytes a second: heartbeats and votes pass what waits for them (peers of
-/// this kind lose their leaders here).
+/// 1,024 commands are in flight over links of a few megabytes per second. Heartbeats and votes must overtake
+/// the queued entries, or the leader would be lost.
 #[test]
 fn full_tier_a_thousand_in_flight_over_slow_links_keep_their_leader() {
     let mut cluster = Cluster::init("slow-links", 3).alone();
-    // Longer than a busy machine stands still, and several times shorter than what a link's queue takes.
+    // Longer than a stall of a busy machine, and several times shorter than a link's queueing delay.
     cluster.set_all("raft", "election_min", "600ms");
     cluster.set_all("raft", "election_max", "1200ms");
     let proxy = cluster.proxy(&Shape::default());
@@ -79,7 +79,7 @@ fn full_tier_a_thousand_in_flight_over_slow_links_keep_their_leader() {
     assert_eq!(leader_and_term(), before, "nobody stood for election");
 }
 
-/// Two rounds, each of as many writes at once as such a link carries in eight seconds.
+/// Sends two rounds of pipelined writes. Each round takes such a link eight seconds.
 fn flood(client: &mut Client) {
     const IN_FLIGHT: usize = 1_024;
     let value = "v".repeat(16 << 10);
@@ -89,7 +89,8 @@ fn flood(client: &mut Client) {
         }
         for command in 0..IN_FLIGHT {
             let reply = client.reply().expect("it lives");
-            // More than `answer_within` may pass on such a link: that is no lie, and no reason for an election.
+            // A write may exceed `answer_within` on such a link. That error is correct, and no reason for an
+            // election.
             let is_answer =
                 reply == Reply::ok() || reply.is_error("INDETERMINATE") || reply.is_error("OVERLOADED");
             assert!(is_answer, "command {command} of round {round}: {reply:?}");

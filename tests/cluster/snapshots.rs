@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 const KEYS: usize = 4000;
 
-/// Most are short, and so stand in the snapshots themselves.
+/// Most values are short, and so are stored inline in the snapshots.
 fn value(key: usize) -> String {
     format!("value of {key:04};").repeat(if key % 100 == 99 { 40 } else { 9 })
 }

@@ -1,4 +1,4 @@
-//! TLS on the client and admin ports, its certificates, and strangers who hold connections.
+//! TLS on the client and admin ports, its certificates, and unauthenticated connections that stay open.
 
 use super::harness::{Client, Cluster, Reply, Run, await_some, await_true, has, http_get, quorate};
 use quorate_runtime::config::Layers;
@@ -272,7 +272,7 @@ fn a_post_quantum_cluster_with_mutual_tls_alerts_an_https_webhook() {
 }
 
 #[test]
-fn strangers_cannot_keep_clients_or_operators_out() {
+fn unauthenticated_connections_cannot_keep_clients_or_operators_out() {
     let cluster = Cluster::init_flags("tls-strangers", 1, &["--tls"]);
     cluster.set(1, "client", "connections_max", 8);
     cluster.set(1, "client", "password", "secret");

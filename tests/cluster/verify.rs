@@ -1,4 +1,5 @@
-//! `group.verify`: real processes whose clients are told what `f + 1` replicas reply.
+//! `group.verify` in real processes: a node passes a reply to its client only after `f + 1` replicas have
+//! sent it.
 
 use super::harness::{Cluster, Reply};
 

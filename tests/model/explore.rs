@@ -1,46 +1,46 @@
-//! All states that can be reached, breadth first. Two states are one when their hashes are: among ten million states two differing ones
-//! meet in 64 bits with a chance of a few in a million, and only then would something be left out.
+//! A breadth-first search of all reachable states of a model. States are identified by a 64-bit hash. Among
+//! ten million states a collision has a probability of a few in a million, and only a collision could make
+//! the search miss a state.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::{Duration, Instant};
 
-/// A name, and whether it is so in a state.
+/// The name of a property, and a function that tests it in a state.
 pub type Property<M> = (&'static str, fn(&M, &<M as Model>::State) -> bool);
 
-/// What is explored.
+/// A system whose states can be explored.
 pub trait Model: Sized + 'static {
     type State: Hash;
     type Action: Copy + Debug;
-    /// What holds in every state.
+    /// The invariants, which must hold in every state.
     const PROPERTIES: &'static [Property<Self>];
-    /// What holds in some, or the bounds are too tight to mean anything.
+    /// Conditions that should hold in some state. They show that the bounds are wide enough to be meaningful.
     const SOMETIMES: &'static [Property<Self>];
 
-    /// Where everything begins.
+    /// The initial state.
     fn first(&self) -> Self::State;
-    /// What can happen in a state.
+    /// The actions that are possible in a state.
     fn actions(&self, state: &Self::State) -> Vec<Self::Action>;
-    /// What comes of it; nothing when that is no step of its own.
+    /// The state after an action, or `None` if the action does not count as a separate step.
     fn after(&self, last: &Self::State, action: Self::Action) -> Option<Self::State>;
-    /// A state in words.
+    /// Describes a state for a failure report.
     fn tell(&self, state: &Self::State) -> String;
 }
 
-/// What has been met with.
+/// The result of an exploration.
 pub struct Report {
-    /// Steps that were taken.
+    /// The number of transitions taken.
     pub steps: u64,
-    /// Distinct states.
+    /// The number of distinct states.
     pub states: usize,
-    /// The longest way to a state that has no shorter one.
+    /// The greatest distance of any state from the initial state.
     pub depth: u64,
-    /// How long it took.
     pub took: Duration,
-    /// The first property that did not hold, and what happened before, action by action.
+    /// The first violated property, and the actions that led to the violation.
     pub broken: Option<(&'static str, Vec<String>)>,
-    /// Of what may happen ([`Model::SOMETIMES`]), what was met with.
+    /// The conditions of [`Model::SOMETIMES`] that held in some state.
     pub reached: BTreeSet<&'static str>,
 }
 
@@ -52,12 +52,13 @@ impl Report {
         );
     }
 
-    /// Panics when a property was broken, or when something was not met with that should have been.
-    pub fn assert_safe(&self, meets_with: &[&str]) {
+    /// Panics if a property was violated, or if one of the expected conditions was never reached.
+    pub fn assert_safe(&self, expected_conditions: &[&str]) {
         if let Some((property, way)) = &self.broken {
             panic!("{property} does not hold:\n{}", way.join("\n"));
         }
-        let missing: Vec<_> = meets_with.iter().filter(|name| !self.reached.contains(**name)).collect();
+        let missing: Vec<_> =
+            expected_conditions.iter().filter(|name| !self.reached.contains(**name)).collect();
         assert!(missing.is_empty(), "it does not happen that {missing:?}: the bounds are too tight");
     }
 }
@@ -68,11 +69,11 @@ fn hash(state: &impl Hash) -> u64 {
     hasher.finish()
 }
 
-/// Goes everywhere, unless a property ceases to hold.
+/// Visits every reachable state, and stops early if a property is violated.
 pub fn explore<M: Model>(model: &M) -> Report {
     let begun = Instant::now();
     let first = model.first();
-    // Each state with the one before it.
+    // Maps the hash of each state to the hash of its predecessor.
     let mut seen: HashMap<u64, u64> = HashMap::from([(hash(&first), 0)]);
     let mut report = Report {
         steps: 0,
@@ -119,7 +120,7 @@ fn look<M: Model>(model: &M, state: &M::State, reached: &mut BTreeSet<&'static s
     reached.extend(news);
 }
 
-/// The actions that lead to a state, found by going the way again.
+/// The actions that lead to a state. They are found by replaying the path.
 fn way<M: Model>(model: &M, seen: &HashMap<u64, u64>, last: u64) -> Vec<String> {
     let mut names: Vec<u64> = std::iter::successors(Some(last), |name| seen.get(name).copied()).collect();
     names.reverse();

@@ -5,10 +5,10 @@ use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-/// A message on its way.
+/// A message in flight.
 #[derive(Clone)]
 pub struct Mail<M> {
-    /// Stands for all the rest.
+    /// A hash of the other fields.
     pub key: u64,
     pub from: NodeId,
     pub to: NodeId,
@@ -22,7 +22,8 @@ impl<M: Debug> Mail<M> {
         Mail { key: hasher.finish(), from, to, message: Arc::new(message) }
     }
 
-    /// Joins the messages in flight, unless it is among them. A link that holds `link` messages loses its oldest.
+    /// Adds this message to those in flight, unless it is there already. A link that already holds `link`
+    /// messages drops its oldest.
     pub fn post(self, flying: &mut Vec<Mail<M>>, link: usize) {
         if flying.iter().any(|other| other.key == self.key) {
             return;
@@ -32,7 +33,7 @@ impl<M: Debug> Mail<M> {
             let oldest = flying.iter().position(on_link).expect("a link is not without room");
             flying.remove(oldest);
         }
-        // Between links there is no order.
+        // Messages are sorted by link, because the order between links does not matter.
         let place = flying.partition_point(|other| (other.from, other.to) <= (self.from, self.to));
         flying.insert(place, self);
     }

@@ -1,4 +1,5 @@
-//! Cores explored exhaustively at small bounds: the very types that nodes run, and everything that can happen around them.
+//! Exhaustive model checking of the protocol cores at small bounds. It runs the same types as real nodes,
+//! under every possible order of events.
 
 mod explore;
 mod mail;

@@ -1,3 +1,3 @@
-//! Sentences of the papers, each quoted at the test that proves it.
+//! Tests of statements in the papers. Each test quotes the statement that it checks.
 
 mod raft;

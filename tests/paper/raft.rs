@@ -1,4 +1,5 @@
-//! Diego Ongaro, "Consensus: Bridging Theory and Practice" (2014), by section. Longer stories are in `scenario`.
+//! Statements from Diego Ongaro, "Consensus: Bridging Theory and Practice" (2014), by section. Longer
+//! scenarios are in `scenario`.
 
 use quorate_consensus::Protocol;
 use quorate_consensus::raft::{Options, Raft, Setup};
@@ -7,7 +8,7 @@ use quorate_sim::Script;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Plays a story whose expectations are in its `expect` lines.
+/// Runs a scenario, and checks its `expect` lines.
 fn play(text: &str) -> String {
     Script::run(text)
 }
@@ -156,7 +157,7 @@ expect 1 role leader",
 }
 
 #[test]
-fn section_4_2_3_who_hears_a_leader_ignores_other_candidates() {
+fn section_4_2_3_a_server_with_a_live_leader_ignores_candidates() {
     // "if a server receives a RequestVote request within the minimum election timeout of hearing from a current leader, it does not
     // update its term or grant its vote."
     play(&format!(
@@ -235,8 +236,9 @@ expect 3 reads 1 applied 2"
 }
 
 #[test]
-fn section_6_4_an_answer_to_a_question_of_an_earlier_life_is_not_believed() {
-    // Not in the thesis, whose questions have no numbers: the read index of an earlier life is older than this life's reads.
+fn section_6_4_a_read_index_from_before_a_restart_is_ignored() {
+    // The thesis does not cover this, because its requests have no ids. A read index that was requested
+    // before a restart is too old for the reads after it.
     play(&format!(
         "nodes 3 pre_vote=0\n{LEADER_1}
 read 3

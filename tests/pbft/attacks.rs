@@ -1,23 +1,24 @@
-//! Each attack by name, in a world in which little else goes wrong: what must hold is checked at every step (`sim::check`); what is said
-//! here is what the attack must come to. Primaries that only do their work badly are in `primary`, clients in `clients`.
+//! Runs each attack in a simulation with few other faults. `sim::check` verifies the safety properties at
+//! every step, and these tests assert the expected outcome of the attack. Slow and unfair primaries are
+//! tested in `primary`, and faulty clients in `clients`.
 
 use super::setting;
 use quorate_core::base::{NodeId, NodeSet};
 use quorate_sim::byzantine::Attack;
 use quorate_sim::{AttackOutcome, Fault, Faults, Options, ProtocolName, Reached, World, violation};
 
-/// In the worlds of 1 and 2 clients ask for little.
+/// The first seed. With seeds 1 and 2 the clients send few requests.
 const FIRST: u64 = 3;
-/// Worlds that are looked through for an occasion.
+/// The most seeds to try for a run in which the attack is possible.
 const TRIES: u64 = 200;
-/// Events of an attack, unless said otherwise.
+/// The default number of events in a run.
 const EVENTS: u64 = 3_000;
 
 fn nodes_of(ids: &[u8]) -> NodeSet {
     ids.iter().copied().map(NodeId).collect()
 }
 
-/// Who lies, and how.
+/// The attackers, their attacks and the other faults of a run.
 struct Case<'a> {
     nodes: usize,
     attackers: &'a [u8],
@@ -36,12 +37,12 @@ impl Case<'_> {
             panic!("{attacks:?} by {attackers:?} of {nodes}, seed {seed}: {violation}")
         })
     }
-    /// Runs of some seeds.
+    /// Runs this many seeds.
     fn runs(&self, seeds: u64) -> Vec<AttackOutcome> {
         let first = setting("QUORATE_PBFT_SEED", FIRST);
         (first..first + setting("QUORATE_SEEDS", seeds)).map(|seed| self.run(seed)).collect()
     }
-    /// Runs until a world has offered an occasion to lie.
+    /// Runs seeds until an attacker has had a chance to attack.
     fn runs_until_attack(&self) -> Vec<AttackOutcome> {
         let mut outcomes = Vec::new();
         for seed in FIRST..FIRST + TRIES {
@@ -58,38 +59,40 @@ fn has_attacked(outcome: &AttackOutcome) -> bool {
     0 < outcome.besieged.coverage.count(Reached::FaultyAction)
 }
 
-/// Nothing else goes wrong.
+/// Runs an attack without other faults.
 fn calm(seeds: u64, nodes: usize, attackers: &[u8], attack: Attack) -> Vec<AttackOutcome> {
     Case { nodes, attackers, attacks: &[attack], faults: Faults::NONE, events: EVENTS }.runs(seeds)
 }
 
-/// One of four lies, among other faults.
+/// Runs attacks by one replica of four, together with other faults.
 fn among(seeds: u64, attacker: u8, attacks: &[Attack], faults: Faults, events: u64) -> Vec<AttackOutcome> {
     Case { nodes: 4, attackers: &[attacker], attacks, faults, events }.runs(seeds)
 }
 
-/// Clients were served before anything was healed.
+/// Asserts that in some run clients were served before the faults ended.
 fn serve(outcomes: &[AttackOutcome]) {
     assert!(outcomes.iter().any(|outcome| 0 < outcome.besieged.acknowledged), "no client got an answer");
 }
 
-/// They were, and there were lies.
+/// Like `serve`, and also asserts that an attack took place.
 fn endure(outcomes: &[AttackOutcome]) {
     assert!(outcomes.iter().any(has_attacked), "nobody lied");
     serve(outcomes);
 }
 
-/// These need an occasion that calm worlds do not offer: a change of views, somebody who is far behind. Few others do.
+/// These attacks need a view change or a lagging replica, which runs without faults never have and few others
+/// do.
 const OCCASIONAL: [Attack; 3] = [Attack::FalseChanges, Attack::OmitsPrepared, Attack::PoisonedState];
 
 fn every_attack(nodes: usize, attackers: &[u8], events: u64, seeds: u64) {
-    for attack in Attack::ALL.iter().filter(|attack| !attack.is_of_a_store()) {
+    for attack in Attack::ALL.iter().filter(|attack| !attack.falsifies_replies()) {
         let case = Case { nodes, attackers, attacks: &[*attack], faults: Faults::NONE, events };
         let broken = Faults::NONE.with(Fault::Split).with(Fault::Crash);
         match attack {
-            // No word is false there, only late.
+            // This attack only delays messages, and sends no false one.
             Attack::Parting => serve(&Case { faults: broken, ..case }.runs(seeds)),
-            // Of four it has a test of its own, and of sixteen hardly anybody ever falls behind all others.
+            // For four replicas this attack has its own test. With sixteen, a replica hardly ever falls
+            // behind all the others.
             Attack::PoisonedState if nodes != 7 => serve(&Case { faults: broken, ..case }.runs(seeds)),
             attack if OCCASIONAL.contains(attack) => {
                 endure(&Case { faults: broken, ..case }.runs_until_attack())
@@ -100,17 +103,17 @@ fn every_attack(nodes: usize, attackers: &[u8], events: u64, seeds: u64) {
 }
 
 #[test]
-fn four_replicas_endure_one_liar_whatever_it_does() {
+fn four_replicas_tolerate_every_attack_by_one() {
     every_attack(4, &[1], EVENTS, 3);
 }
 
 #[test]
-fn seven_replicas_endure_two_liars_whatever_they_do() {
+fn seven_replicas_tolerate_every_attack_by_two() {
     every_attack(7, &[1, 4], 10_000, 2);
 }
 
 #[test]
-fn full_tier_sixteen_replicas_endure_five_liars_whatever_they_do() {
+fn full_tier_sixteen_replicas_tolerate_every_attack_by_five() {
     every_attack(16, &[1, 2, 3, 9, 16], 20_000, 2);
 }
 
@@ -130,13 +133,13 @@ fn byzantine_node_is_detected_and_nobody_else_is() {
 
 #[test]
 fn equivocating_primary_loses_its_view() {
-    // In worlds in which it keeps that for as long as it does not lie.
+    // Only seeds count in which the primary keeps its view when it behaves correctly.
     let honest = calm(12, 4, &[1], Attack::PoisonedState);
     let outcomes = calm(12, 4, &[1], Attack::Equivocating);
     let steady = honest.iter().zip(&outcomes).filter(|(honest, _)| honest.besieged.term == 0);
     let outcomes: Vec<AttackOutcome> = steady.map(|(_, outcome)| *outcome).collect();
     endure(&outcomes);
-    // Where nothing is signed there is no proof.
+    // Runs without signed pre-prepares produce no proof.
     let known = outcomes.iter().filter(|outcome| outcome.besieged.proven_faulty == nodes_of(&[1]));
     let lost = known.clone().filter(|outcome| 0 < outcome.besieged.term).count();
     assert!(0 < lost && lost == known.count(), "{outcomes:?}");
@@ -153,7 +156,7 @@ fn primary_that_leaves_some_out_stops_nobody() {
 fn primary_that_omits_a_prepared_certificate_is_not_believed() {
     let faults = Faults::NONE.with(Fault::Split).with(Fault::Delay);
     let outcomes = among(16, 2, &[Attack::OmitsPrepared], faults, 6_000);
-    // It tells no other lie, and what it has signed is proof.
+    // This is its only faulty action, and its signed new-view is the proof.
     assert!(
         outcomes.iter().any(|outcome| outcome.healed.proven_faulty == nodes_of(&[2])),
         "no view came to it"
@@ -161,7 +164,7 @@ fn primary_that_omits_a_prepared_certificate_is_not_believed() {
 }
 
 #[test]
-fn lying_checkpoint_is_outvoted() {
+fn false_checkpoint_is_outvoted() {
     let outcomes = calm(8, 4, &[3], Attack::FalseCheckpoints);
     endure(&outcomes);
     assert!(outcomes.iter().any(|outcome| outcome.healed.accused == nodes_of(&[3])));
@@ -170,7 +173,7 @@ fn lying_checkpoint_is_outvoted() {
 #[test]
 fn poisoned_state_transfer_is_not_installed() {
     let faults = Faults::NONE.with(Fault::Split).with(Fault::Crash);
-    // Few worlds have somebody who asks the liar for a whole state.
+    // In few runs does a replica ask the attacker for a snapshot.
     let by = |attacker| among(96, attacker, &[Attack::PoisonedState], faults, 8_000);
     let outcomes = [by(1), by(2)];
     let saw = |(attacker, outcomes): (u8, &Vec<AttackOutcome>)| {
@@ -193,7 +196,7 @@ fn forged_requests_stop_nobody_else() {
 }
 
 #[test]
-fn replayed_words_and_requests_take_effect_once() {
+fn replayed_messages_and_requests_take_effect_once() {
     endure(&among(8, 2, &[Attack::Replaying], Faults::NONE.with(Fault::Crash), 6_000));
 }
 
@@ -207,9 +210,9 @@ fn mutated_messages_break_nothing() {
     endure(&calm(12, 4, &[1], Attack::Mutating));
 }
 
-/// As much lying as is endured and every fault of the network and of power on top.
+/// The most Byzantine replicas that the group tolerates, together with every network and power fault.
 #[test]
-fn all_attacks_together_under_all_faults_break_no_promise() {
+fn all_attacks_together_under_all_faults_violate_no_property() {
     let all: Vec<Attack> = Attack::ALL.iter().copied().filter(|attack| *attack != Attack::Silent).collect();
     let faults = Faults::ALL.without(Fault::Reconfigure);
     let outcomes = among(6, 2, &all, faults, 6_000);

@@ -1,4 +1,4 @@
-//! A replica that was away for longer than the others' memory reaches.
+//! A replica catches up after it has missed more entries than the others keep in memory.
 
 use super::cases;
 use super::clients::{CLIENT, Group, LONG, OTHER, batch, batch_of};
@@ -15,12 +15,13 @@ use quorate_sim::pbft_cluster::{Envelope, SimReplica, Table};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Values of eight bytes, of which each replica keeps five in memory, beside those above the newest stable checkpoint.
+/// Values have eight bytes. Each replica caches five of them, in addition to those above the newest stable
+/// checkpoint.
 fn options(message_bytes_max: usize) -> Options {
     let (window, checkpoint_every, snapshot_every) = (16, 4, 1024);
     let (cache_bytes_max, default) = (40, Options::default());
     let marks = Options { window, checkpoint_every, snapshot_every, ..default };
-    // No time passes in which the others could wait for the one that is away.
+    // The fast path is off, because it would wait for the absent replica and no time passes here.
     Options { cache_bytes_max, message_bytes_max, fast_path: false, ..marks }
 }
 
@@ -53,7 +54,7 @@ fn as_many_come_at_a_time_as_fit_into_a_message() {
     assert!(group.reads < 100, "{}", group.reads);
 }
 
-/// Something comes all the time, and never enough: whoever waited for silence would wait for ever.
+/// The source keeps sending, but too slowly. A timeout that only detects silence would never fire.
 #[test]
 fn a_source_that_gives_a_state_byte_by_byte_is_left_for_the_next() {
     let mut table = Table::of(4, &cases::options());
@@ -61,7 +62,7 @@ fn a_source_that_gives_a_state_byte_by_byte_is_left_for_the_next() {
     let behind = &mut table.replicas[3];
     let (mut now, mut sources) = (table.now, BTreeSet::new());
     while sources.len() < 3 {
-        // Each has 1.6 s: the second no more than the first, for both may lie.
+        // Each source gets 1.6 s. The second gets no longer than the first, because both may be Byzantine.
         assert!(now < table.now.after(Duration::from_secs(4)), "only {sources:?} were asked");
         now = now.after(Duration::from_millis(50));
         for node in (1..=3).map(NodeId) {
@@ -81,9 +82,9 @@ fn a_source_that_gives_a_state_byte_by_byte_is_left_for_the_next() {
     }
 }
 
-/// Native clients that wait for a quorum's replies wait for its own.
+/// Native clients that wait for a quorum of replies may need the reply of the omitted replica.
 #[test]
-fn whom_a_primary_leaves_out_asks_at_once_for_what_the_others_decide() {
+fn an_omitted_replica_asks_at_once_for_the_decided_values() {
     let mut table = Table::of(4, &cases::options());
     let is_heard = |from, to| (from, to) != (0, 3);
     for sequence in 1..=20 {
@@ -99,7 +100,7 @@ fn whom_a_primary_leaves_out_asks_at_once_for_what_the_others_decide() {
     }
 }
 
-/// The last of four, far behind.
+/// The last of four replicas, far behind the others.
 struct Behind {
     replica: SimReplica,
     now: Instant,
@@ -110,7 +111,8 @@ impl Behind {
         let mut table = Table::of(4, &cases::options());
         Behind { replica: table.replicas.remove(3), now: table.now }
     }
-    /// Lets time pass until it asks for (part of) a state: whom, for which and in which round.
+    /// Lets time pass until the replica asks for a chunk of a snapshot. Returns the source, the snapshot's
+    /// slot and the round.
     fn asks(&mut self) -> (NodeId, Slot, u64) {
         for _ in 0..100 {
             for envelope in std::mem::take(&mut self.replica.mail) {
@@ -123,7 +125,7 @@ impl Behind {
         }
         panic!("it asks for nothing")
     }
-    /// The others say that they have the state at this slot.
+    /// The other replicas announce that they have a snapshot at this slot.
     fn hears_of(&mut self, slot: u64) {
         for node in (1..=3).map(NodeId) {
             let vote = Vote { slot: Slot(slot), digest: Digest([7; 32]) };
@@ -137,7 +139,8 @@ impl Behind {
     }
 }
 
-/// Else a liar could have it begin anew whenever the group has made a newer state.
+/// It must not switch earlier, or a Byzantine source could restart the transfer whenever the group has a
+/// newer snapshot.
 #[test]
 fn another_state_is_asked_for_when_nobody_has_the_one_that_was_coming() {
     let (mut behind, mut sources) = (Behind::new(), BTreeSet::new());
@@ -149,15 +152,16 @@ fn another_state_is_asked_for_when_nobody_has_the_one_that_was_coming() {
         behind.answers((source, Slot(96), round), b"");
     }
     assert_eq!(behind.asks().1, Slot(96));
-    // What the keeper was still taking in counts all the same.
+    // The older snapshot, which the snapshot manager was still installing, counts all the same.
     let (slot, term, stamp, meta) = (Slot(64), Term(0), Stamp(1), SnapshotMeta::default());
     behind.replica.step(behind.now, Input::Installed { slot, term, stamp, bytes: 1, meta });
     assert_eq!(behind.replica.core.executed(), Slot(64));
 }
 
-/// Large states take long to copy and to take in. Whoever asked for another meanwhile would never have one.
+/// A large snapshot takes long to copy and install. A replica that switched to a newer one meanwhile would
+/// never finish.
 #[test]
-fn the_same_state_is_asked_for_while_the_keeper_is_at_work() {
+fn the_same_snapshot_is_requested_while_it_is_being_installed() {
     let mut behind = Behind::new();
     behind.hears_of(64);
     let first = behind.asks();
@@ -170,9 +174,10 @@ fn the_same_state_is_asked_for_while_the_keeper_is_at_work() {
     }
 }
 
-/// All make their snapshots at the same slots, which follow from the log: whoever was away cannot know them.
+/// All replicas take snapshots at the same slots. These follow from the log, so a replica that was away
+/// cannot know them.
 #[test]
-fn large_values_make_no_long_log_and_whoever_was_away_is_given_the_state_above_which_it_begins() {
+fn large_values_trigger_snapshots_and_a_lagging_replica_gets_one() {
     let (snapshot_bytes, value) = (1_000, [7; 100]);
     let options = Options { snapshot_every: 1024, snapshot_bytes, cache_entries_max: 8, ..cases::options() };
     let mut table = Table::of(4, &options);
@@ -185,7 +190,7 @@ fn large_values_make_no_long_log_and_whoever_was_away_is_given_the_state_above_w
             assert!(bytes < snapshot_bytes + 2 * options.checkpoint_every * 100, "{bytes} at {sequence}");
         }
     }
-    // A power failure makes nobody forget which slots these were.
+    // The replicas still know these slots after a power failure.
     let now = table.now;
     table.replicas[..3].iter_mut().for_each(|replica| replica.restart(now));
     let (newest, mut asked) = (table.replicas[0].snapshot(), None);
@@ -202,7 +207,8 @@ fn large_values_make_no_long_log_and_whoever_was_away_is_given_the_state_above_w
     assert_eq!(asked, Some(newest));
 }
 
-/// Above the newest stable snapshot nothing else could bring up who is behind, however long the next one is in the making.
+/// Above the newest stable snapshot, a lagging replica can catch up only with these digests, however long the
+/// next snapshot takes.
 #[test]
 fn digests_stay_as_long_as_no_snapshot_holds_their_slots() {
     let few = Options { cache_entries_max: 8, ..options(1 << 20) };
@@ -214,15 +220,16 @@ fn what_is_in_memory_is_not_read() {
     assert_eq!(catches_up(group(1 << 20), 5).reads, 0);
 }
 
-/// One value a message, and two voices that do not come together: whoever waited for a standstill after each would never catch up with a
-/// group that works.
+/// Each message carries one value, and the two replies that confirm it arrive separately. A replica that
+/// waited for a stall after each value would never catch up with a busy group.
 #[test]
-fn value_after_value_comes_without_a_standstill() {
+fn single_values_are_fetched_without_a_stall() {
     let options = Options { cache_bytes_max: 1 << 20, ..options(1) };
     assert_eq!(catches_up(Group::with(&options), 300).reads, 0);
 }
 
-/// A liar that says every few milliseconds where it stands, and what a correct replica does for that in a second.
+/// For one second, a Byzantine replica reports every few milliseconds that it is behind. Returns the group,
+/// which has counted the log reads that this caused.
 fn asked_by_attacker(mut stands: impl FnMut(u64) -> u64) -> Group {
     let mut group = group(1 << 20);
     group.cut = Some(NodeId(4));
@@ -235,9 +242,10 @@ fn asked_by_attacker(mut stands: impl FnMut(u64) -> u64) -> Group {
     group
 }
 
-/// Sixteen slots at a time, it gets all of them once, and again not more often than an eighth of the patience passes.
+/// The attacker gets all slots once, sixteen at a time. It gets them again at most once per eighth of the
+/// view-change timeout.
 #[test]
-fn who_asks_for_the_same_again_and_again_does_not_make_others_read_it_as_often() {
+fn repeated_requests_for_the_same_slots_cause_few_log_reads() {
     let pauses = 1_000 / (Options::default().request_timeout.as_millis() / 8) as usize;
     let same = asked_by_attacker(|_| 0).reads;
     assert!((2..=pauses + 1).contains(&same), "{same}");
@@ -264,7 +272,7 @@ fn a_value_does_not_go_to_one_peer_as_often_as_that_asks_for_it() {
     assert_eq!(group.outs[1].sends.len(), 1, "that may have been lost");
 }
 
-/// A window far wider than memory: nothing becomes stable in the course of these stories.
+/// A window far larger than the cache, so that no checkpoint becomes stable in these scenarios.
 fn wide() -> Options {
     Options { window: 1024, checkpoint_every: 512, snapshot_every: 2048, ..options(1 << 20) }
 }
@@ -279,7 +287,8 @@ fn bounded_memory_for_executed_values_that_are_not_stable_yet() {
     }
 }
 
-/// The next primary has missed everything, and what its view must begin with is in nobody's memory.
+/// The next primary has missed everything, and the values with which its view must begin are in no replica's
+/// memory.
 #[test]
 fn a_view_begins_with_values_that_only_logs_still_have() {
     let mut group = Group::with(&wide());
@@ -302,12 +311,12 @@ fn a_view_begins_with_values_that_only_logs_still_have() {
     (2..=4).for_each(|replica| assert_eq!(group.batches(replica), all, "replica {replica}"));
 }
 
-/// Each value is half of what may be under way, and all that one client may have of that in a group that bears one liar.
+/// Each value is half of the limit on open bytes, which is one client's whole share in a group with `f = 1`.
 #[test]
 fn bounded_memory_against_a_primary_that_assigns_without_end() {
     let open_bytes_max = 16;
     let mut group = Group::with(&Options { open_bytes_max, ..wide() });
-    // Nobody hears the primary, so nothing is decided.
+    // The primary is cut off, so nothing is decided.
     group.cut = Some(NodeId(1));
     for (client, bytes) in [(CLIENT, open_bytes_max / 2), (OTHER, open_bytes_max)] {
         let kept = (1..=5).filter(|sequence| group.propose(batch_of(client, *sequence)).is_some()).count();
@@ -315,9 +324,10 @@ fn bounded_memory_against_a_primary_that_assigns_without_end() {
     }
 }
 
-/// What one replica alone calls decided is kept for as long as another may say the same: that a liar shows much costs little memory.
+/// A value that only one replica reports as decided is kept until another may confirm it. An attacker that
+/// reports many values must still cost little memory.
 #[test]
-fn values_that_one_replica_alone_shows_find_room_for_two_answers() {
+fn unconfirmed_decided_values_take_at_most_two_messages_of_memory() {
     let mut group = group(1_000);
     let entry = |slot: u64, variant: u8| Entry {
         slot: Slot(slot),
@@ -340,7 +350,7 @@ fn values_that_one_replica_alone_shows_find_room_for_two_answers() {
         .filter(|send| matches!(&send.message, Any::Pbft(Message::Have { .. })))
         .count();
     assert!((1..=2 * 1_000 / 300 + 1).contains(&kept), "{kept} of {}", shown.len());
-    // It is in nobody's way: what the others decide is executed here.
+    // The stored values block nothing: the replica still executes what the others decide.
     assert_eq!(group.propose(batch(1)), None);
     assert_eq!(group.batches(1), [(CLIENT, 1)]);
 }

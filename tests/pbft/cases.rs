@@ -1,5 +1,6 @@
-//! Short stories of single replicas, told at a table: what each must do at one place of the protocol, and what a classic bug there would
-//! do instead (`tests/canaries` switches the bugs on and plays them again).
+//! Short scripted PBFT scenarios on a `Table`, a group of replicas whose messages and time the test controls.
+//! Each checks one rule of the protocol that a classic bug would break. `tests/canaries` switches those bugs
+//! on and runs the scenarios again.
 
 use quorate_consensus::pbft::Options;
 use quorate_consensus::{FaultKind, Input};
@@ -14,7 +15,6 @@ use quorate_sim::pbft_cluster::{Envelope, SimReplica, Table};
 use quorate_store::{Admission, HashKey, Replies, Store};
 use std::time::Duration;
 
-/// Replicas at the table.
 const NODES: usize = 4;
 
 /// Small limits and times.
@@ -26,18 +26,18 @@ pub fn options() -> Options {
         request_timeout: Duration::from_millis(100),
         request_timeout_max: Duration::from_millis(1_600),
         status_every: Duration::from_millis(50),
-        // Its own stories are in `fast`.
+        // The fast path has its own scenarios in `fast`.
         fast_path: false,
         ..Options::default()
     }
 }
 
-/// Nobody is cut off.
+/// A link filter that lets all messages pass.
 pub fn everybody(_: usize, _: usize) -> bool {
     true
 }
 
-/// Everybody but this one.
+/// A link filter that cuts off one replica.
 pub fn without(replica: usize) -> impl Fn(usize, usize) -> bool {
     move |from, to| from != replica && to != replica
 }
@@ -46,7 +46,7 @@ fn table() -> Table {
     Table::of(NODES, &options())
 }
 
-/// A request is ordered and executed by all.
+/// Submits a request, which all replicas order and execute.
 pub fn order(table: &mut Table, sequence: u64) {
     let batch = table.replicas[1].batch(sequence, &[sequence as u8]);
     table.ask(&batch, 0..NODES);
@@ -54,7 +54,7 @@ pub fn order(table: &mut Table, sequence: u64) {
     assert!(table.replicas.iter().all(|replica| replica.machine.last_of(batch.origin) == sequence));
 }
 
-/// Time passes while everybody hears everybody, but `read` sees each letter first.
+/// Lets time pass with all links up. `read` may change or drop each message.
 fn pass_with(table: &mut Table, time: Duration, mut read: impl FnMut(usize, Envelope) -> Option<Envelope>) {
     let end = table.now.after(time);
     while table.now < end {
@@ -63,11 +63,11 @@ fn pass_with(table: &mut Table, time: Duration, mut read: impl FnMut(usize, Enve
     }
 }
 
-/// Aardvark 4.3: each request has its own time, whatever else comes in meanwhile (B14).
+/// Aardvark 4.3: each request has its own timer, which later requests do not reset (B14).
 #[test]
 pub fn new_requests_do_not_excuse_that_an_old_one_waits() {
     let mut table = table();
-    // The primary does not want to hear of any.
+    // The primary receives no requests.
     let deaf = |_: usize, envelope: Envelope| {
         let is_request = matches!(envelope.message, Message::Request { .. });
         (!is_request || envelope.to != NodeId(1)).then_some(envelope)
@@ -82,7 +82,7 @@ pub fn new_requests_do_not_excuse_that_an_old_one_waits() {
     assert!(View(0) < view, "the primary still leads after {:?}", table.now);
 }
 
-/// "Doubles its time-out": each view is waited for twice as long when the last brought nothing (TOCS 2002, 4.5.2; B14).
+/// "Doubles its time-out": the timeout doubles after each view that made no progress (TOCS 2002, 4.5.2; B14).
 #[test]
 pub fn patience_doubles_while_views_bring_nothing() {
     let mut table = table();
@@ -107,18 +107,19 @@ pub fn patience_doubles_while_views_bring_nothing() {
     let waits: Vec<Duration> = changes.windows(2).map(|pair| pair[1].since(pair[0])).collect();
     let longest = options().request_timeout_max;
     assert_eq!(waits.len(), 6, "views come to no end");
-    // The first view had done nothing wrong before.
+    // The first view is skipped, because no view had failed before it.
     let doubles = waits[1..].windows(2).all(|pair| longest.min(pair[0] * 19 / 10) <= pair[1]);
     assert!(doubles, "patience of each view: {waits:?}");
 }
 
-/// One that waits in vain, for a pause of its own or because the primary leaves out it alone, complains and stays: outside the view it would
-/// be slow until the others change theirs. Once another has a reason too, they leave together.
+/// A replica that times out alone, because it was paused or the primary omits it, complains but stays in the
+/// view. If it left, it would lag until the others changed views too. Once a second replica times out, they
+/// leave together.
 #[test]
-pub fn who_alone_loses_patience_stays_until_another_does() {
+pub fn a_replica_that_times_out_alone_stays_until_another_does() {
     let mut table = table();
     let batch = table.replicas[3].batch(1, b"x");
-    // Nobody else hears of it.
+    // No other replica receives the request.
     let unheard = |_: usize, envelope: Envelope| {
         (!matches!(envelope.message, Message::Request { .. })).then_some(envelope)
     };
@@ -130,9 +131,10 @@ pub fn who_alone_loses_patience_stays_until_another_does() {
     assert!(table.replicas.iter().all(|replica| View(0) < replica.core.view()), "two of four have a reason");
 }
 
-/// Nobody takes what the primary assigns, as when its clock is far ahead, and nobody else knows that it is waited for.
+/// No backup accepts the primary's pre-prepares, as when its clock is far ahead, and no backup knows that a
+/// request is waiting.
 #[test]
-pub fn a_primary_that_alone_loses_patience_makes_room_in_the_end() {
+pub fn a_primary_that_times_out_alone_resigns_in_the_end() {
     let mut table = table();
     let batch = table.replicas[0].batch(1, b"x");
     let refused = |_: usize, envelope: Envelope| {
@@ -155,7 +157,7 @@ pub fn a_primary_that_alone_loses_patience_makes_room_in_the_end() {
 pub fn whoever_hears_that_f_plus_one_have_left_leaves_too() {
     let mut table = table();
     let batch = table.replicas[2].batch(1, b"x");
-    // Nodes 3 and 4 lose patience, and hear that the other does; node 2 has heard of nothing.
+    // Nodes 3 and 4 time out, and each hears the other's complaint. Node 2 has received nothing.
     table.ask(&batch, 2..NODES);
     let have_left = |table: &Table| (2..NODES).all(|at| table.replicas[at].core.view() == View(1));
     for _ in 0..1_000 {
@@ -166,7 +168,7 @@ pub fn whoever_hears_that_f_plus_one_have_left_leaves_too() {
         table.run(|from, to| 2 <= from && 2 <= to);
     }
     assert!(have_left(&table), "nobody loses patience");
-    // They say it again.
+    // They resend their view-changes, which now reach node 2.
     let only_changes = |_: usize, envelope: Envelope| {
         let is_change = matches!(envelope.message, Message::ViewChange(_));
         (is_change && envelope.to == NodeId(2)).then_some(envelope)
@@ -175,7 +177,7 @@ pub fn whoever_hears_that_f_plus_one_have_left_leaves_too() {
     assert_eq!(table.replicas[1].core.view(), View(1), "it stays in a view that f + 1 have left");
 }
 
-/// What was executed is not ordered again, whoever asks (TOCS 2002, 4.2; B15).
+/// An executed request is not ordered again, whichever node submits it (TOCS 2002, 4.2; B15).
 #[test]
 pub fn an_executed_request_is_not_ordered_again() {
     let mut table = table();
@@ -187,12 +189,12 @@ pub fn an_executed_request_is_not_ordered_again() {
     assert_eq!(table.replicas[0].core.executed(), Slot(1), "it stands in the log twice");
 }
 
-/// Votes of a liar.
+/// Made-up votes for eight slots from `slot` on.
 fn votes(slot: u64) -> Vec<Vote> {
     (0..8).map(|n| Vote { slot: Slot(slot + n), digest: Digest([9; 32]) }).collect()
 }
 
-/// What a liar says fills nobody's memory.
+/// Asserts that these messages of a Byzantine replica do not make the receiver's memory grow.
 fn leaves_no_trace(said: impl Fn(u64) -> Vec<Message>) {
     let mut table = table();
     order(&mut table, 1);
@@ -209,7 +211,7 @@ fn leaves_no_trace(said: impl Fn(u64) -> Vec<Message>) {
 pub fn words_of_different_states_make_no_checkpoint_stable() {
     let (mut table, slot) = (table(), Slot(options().checkpoint_every));
     let mut state = None;
-    // Everybody has executed as much, and nobody hears what the others have.
+    // All replicas execute up to the checkpoint, but none receives the others' checkpoint messages.
     for sequence in 1..=slot.0 {
         let batch = table.replicas[1].batch(sequence, b"x");
         table.ask(&batch, 0..NODES);
@@ -245,7 +247,7 @@ pub fn slots_beyond_the_window_leave_no_trace() {
     });
 }
 
-/// Votes of views that have not begun are asked for when they have (B18).
+/// Votes for a view that has not begun are dropped, and requested again once it has (B18).
 #[test]
 pub fn votes_of_later_views_leave_no_trace() {
     leaves_no_trace(|far| {
@@ -254,13 +256,13 @@ pub fn votes_of_later_views_leave_no_trace() {
     });
 }
 
-/// "The new primary ... null request" (TOCS 2002, 4.4; B8): what stands behind a hole is executed.
+/// "The new primary ... null request" (TOCS 2002, 4.4; B8): the slots after a gap are executed.
 #[test]
 pub fn holes_of_a_new_view_are_filled() {
     let mut table = table();
     let lost = table.replicas[1].batch(1, b"lost");
     let kept = table.replicas[2].batch(1, b"kept");
-    // Only the primary ever hears of the first, and nobody of its assignment.
+    // Only the primary receives the first request, and its pre-prepare is lost.
     let hole = |_: usize, envelope: Envelope| match &envelope.message {
         Message::PrePrepare { proposals, .. } if proposals.iter().any(|p| p.entry.slot == Slot(1)) => None,
         _ => Some(envelope),
@@ -270,7 +272,7 @@ pub fn holes_of_a_new_view_are_filled() {
     table.ask(&kept, 0..NODES);
     table.run_with(everybody, hole);
     assert_eq!(table.replicas[0].core.executed(), Slot::ZERO, "slot 1 is decided all the same");
-    // It falls silent, and its view with it.
+    // The primary falls silent, which ends its view.
     table.pass_for(Duration::from_secs(2), without(0));
     let is_done = |at: usize| table.replicas[at].machine.last_of(kept.origin) == 1;
     assert!((1..NODES).all(is_done), "what prepared behind a hole is not executed");
@@ -287,7 +289,7 @@ fn pre_prepare(batch: &Batch) -> Message {
     sign(&keys(NodeId(1), NODES), Message::PrePrepare { view: View(0), proposals, signature: is_signed })
 }
 
-/// The same as of a primary that does not sign.
+/// The same message without its signature.
 fn unsigned(message: Message) -> Message {
     match message {
         Message::PrePrepare { view, proposals, .. } => {
@@ -297,7 +299,7 @@ fn unsigned(message: Message) -> Message {
     }
 }
 
-/// What a backup prepares when its primary says this.
+/// The prepares that a backup sends when it gets this message from its primary.
 fn prepared_upon(table: &mut Table, message: Message) -> Vec<Vote> {
     let now = table.now;
     table.replicas[1].hear(now, NodeId(1), message);
@@ -325,7 +327,7 @@ pub fn of_two_pre_prepares_for_a_slot_the_first_counts() {
     let two = |table: &Table| {
         [table.replicas[2].batch(1, b"x"), table.replicas[3].batch(1, b"y")].map(|b| pre_prepare(&b))
     };
-    // Nothing convicts a primary that does not sign.
+    // Unsigned pre-prepares cannot prove a primary faulty.
     let mut table = Table::of(NODES, &Options { sign_pre_prepares: false, ..options() });
     let [first, second] = two(&table).map(unsigned);
     assert_eq!(prepared_upon(&mut table, first).len(), 1);
@@ -338,13 +340,14 @@ pub fn of_two_pre_prepares_for_a_slot_the_first_counts() {
     assert_eq!(proofs, [NodeId(1)], "both are signed");
 }
 
-/// Everybody's clock shows this.
+/// Sets the wall clock of every replica.
 fn set_clocks(table: &mut Table, clock: u64) {
     let now = table.now;
     table.replicas.iter_mut().for_each(|replica| replica.step(now, Input::Clock { clock: Stamp(clock) }));
 }
 
-/// The first primary changes what it assigns as `corrupt` says, and signs that. The others accuse it of `fault`, and go on without it.
+/// The first primary alters its proposals with `corrupt`, and signs them. Asserts that the others accuse it
+/// of `fault` and replace it.
 fn is_replaced(table: &mut Table, corrupt: impl Fn(&mut Entry), fault: FaultKind) {
     let tamper = |_: usize, envelope: Envelope| match envelope.message {
         Message::PrePrepare { view, mut proposals, signature } if envelope.from == NodeId(1) => {
@@ -370,7 +373,7 @@ fn is_replaced(table: &mut Table, corrupt: impl Fn(&mut Entry), fault: FaultKind
     table.agree(0..NODES);
 }
 
-/// A primary whose stamps are too far ahead would let keys expire before their time.
+/// A primary whose timestamps are too far ahead would make keys expire early.
 #[test]
 fn a_primary_whose_stamps_run_ahead_of_clocks_is_refused_and_replaced() {
     let (clock, mut table) = (100_000, table());
@@ -381,7 +384,7 @@ fn a_primary_whose_stamps_run_ahead_of_clocks_is_refused_and_replaced() {
     assert!(table.replicas.iter().flat_map(|replica| &replica.history).all(|entry| entry.stamp == clock));
 }
 
-/// One whose stamps fall would let them live again.
+/// A primary whose timestamps decrease would bring expired keys back.
 #[test]
 fn a_primary_whose_stamps_fall_is_refused_and_replaced() {
     let mut table = table();
@@ -393,7 +396,7 @@ fn a_primary_whose_stamps_fall_is_refused_and_replaced() {
     assert!(table.replicas.iter().all(is_monotonic));
 }
 
-/// While one leads whose stamps stand still, nothing expires.
+/// Under a primary whose timestamps do not advance, nothing would expire.
 #[test]
 fn a_primary_whose_stamps_stand_still_is_replaced() {
     for (frozen, view) in [(None, View(0)), (Some(0), View(1))] {
@@ -417,8 +420,9 @@ fn a_primary_whose_stamps_stand_still_is_replaced() {
     }
 }
 
-/// A clock that is wrong for a moment costs no correct primary its view: a slow one stamps as its predecessors did, and where all clocks
-/// were an hour ahead and are put right, time stands still until they have come there again.
+/// A briefly wrong clock must not cost a correct primary its view. With a slow clock it repeats the previous
+/// timestamp. If all clocks were an hour ahead and are corrected, the log's time stops until they have caught
+/// up.
 #[test]
 fn a_primary_with_a_slow_clock_keeps_its_view_also_after_clocks_were_put_right() {
     let (mut table, clock) = (table(), 3_700_000);
@@ -429,7 +433,7 @@ fn a_primary_with_a_slow_clock_keeps_its_view_also_after_clocks_were_put_right()
     set_clocks(&mut table, clock);
     order(&mut table, 2);
     set_clocks(&mut table, clock - 3_600_000);
-    // Several at once, so that most are judged before those ahead of them are executed.
+    // Several at once, so that most are verified before the earlier ones are executed.
     let batches: Vec<Batch> = (3..=8).map(|sequence| table.replicas[1].batch(sequence, b"x")).collect();
     batches.iter().for_each(|batch| table.ask(batch, 0..NODES));
     table.run(everybody);
@@ -441,17 +445,17 @@ fn a_primary_with_a_slow_clock_keeps_its_view_also_after_clocks_were_put_right()
     }
 }
 
-/// With a lower bound than the agreed one nobody could write, with a higher one memory would fill.
+/// A memory limit below the agreed one would block all writes, and a higher one would let memory fill up.
 #[test]
 fn a_primary_that_names_another_bound_on_memory_is_refused_and_replaced() {
     let mut table = Table::of(NODES, &Options { memory_mib_max: 1, ..options() });
     is_replaced(&mut table, |entry| entry.memory_mib_max = 0, FaultKind::OtherBound { slot: Slot(1) });
 }
 
-/// Batches here say that they make nothing grow, and everybody has them ordered: each store refuses what it has no room for, all alike, and
-/// so does whoever carries them out again.
+/// These batches falsely claim to need no more memory, so they are ordered. Every store then refuses the same
+/// commands for lack of space, and so does a replica that replays them.
 #[test]
-fn a_client_that_lies_about_growth_fills_no_store_beyond_its_bound() {
+fn a_client_that_understates_growth_fills_no_store_beyond_its_limit() {
     let mut table = Table::of(NODES, &Options { memory_mib_max: 1, ..options() });
     for sequence in 1..=20 {
         let (mut body, key) = (Vec::new(), [sequence as u8]);
@@ -488,7 +492,7 @@ pub fn a_new_view_of_forged_view_changes_does_not_begin() {
     let mut table = table();
     order(&mut table, 1);
     let (view, attacker) = (View(1), NodeId(2));
-    // As if nobody had accepted anything yet.
+    // The forged view-changes claim that nothing has been accepted yet.
     let forged = |node: u8| Change { signature: Signature([node; 64]), ..empty_change(view, node) };
     let new_view = NewView {
         view,
@@ -500,7 +504,7 @@ pub fn a_new_view_of_forged_view_changes_does_not_begin() {
     table.replicas[2].hear(now, attacker, said);
     assert_eq!(table.replicas[2].core.new_view(), None, "a view has begun that nobody asked for");
     assert_eq!(table.replicas[2].core.proofs().map(|(node, ..)| node).next(), Some(attacker));
-    // It goes on without this primary, and nothing is lost.
+    // The group continues without this primary, and nothing is lost.
     let batch = table.replicas[0].batch(1, b"x");
     table.ask(&batch, 0..NODES);
     table.pass_for(Duration::from_secs(2), everybody);
@@ -508,10 +512,11 @@ pub fn a_new_view_of_forged_view_changes_does_not_begin() {
     table.agree(0..NODES);
 }
 
-/// Whoever went to a view because its primary claims that it has begun would be where no correct replica comes in years.
+/// A replica that trusted the claim that a distant view has begun would be stranded in a view that the
+/// correct replicas would not reach for years.
 #[test]
 fn a_forged_new_view_of_a_far_view_takes_nobody_there() {
-    // The fourth node leads them all; the last is the last of its epoch.
+    // Node 4 is the primary of all these views. The last one is the highest view of its epoch.
     for far in [3, 4_003, (1 << 32) - 1] {
         let mut table = table();
         order(&mut table, 1);
@@ -527,7 +532,7 @@ fn a_forged_new_view_of_a_far_view_takes_nobody_there() {
         victim.hear(now, attacker, said);
         assert_eq!(victim.core.proofs().map(|(node, ..)| node).next(), Some(attacker));
         assert_eq!(victim.core.view(), View(0));
-        // The liar falls silent: all others are needed.
+        // The attacker falls silent, so every quorum needs all the others.
         let batch = victim.batch(2, b"x");
         table.ask(&batch, 0..3);
         table.pass_for(Duration::from_secs(2), without(3));
@@ -535,9 +540,10 @@ fn a_forged_new_view_of_a_far_view_takes_nobody_there() {
     }
 }
 
-/// A primary may begin its view as it should and tell some that it began otherwise: what convicts it counts also when it comes second.
+/// A primary may begin its view correctly and then send some replicas a different new-view. That message
+/// proves it faulty even though it arrives second.
 #[test]
-fn a_forged_new_view_convicts_its_primary_although_the_view_has_begun() {
+fn a_forged_new_view_proves_its_primary_faulty_although_the_view_has_begun() {
     let mut table = table();
     let (view, primary) = (View(1), NodeId(2));
     table.pass_for(Duration::from_secs(1), without(0));
@@ -570,7 +576,7 @@ fn empty_change(view: View, node: u8) -> Change {
     }
 }
 
-/// A view-change as its replica signs it.
+/// Signs a view-change with the key of its sender.
 fn signed(change: Change) -> Change {
     match sign(&keys(change.node, NODES), Message::ViewChange(change)) {
         Message::ViewChange(change) => change,
@@ -578,8 +584,9 @@ fn signed(change: Change) -> Change {
     }
 }
 
-/// A view began with nothing at a slot, and a later one has decided something there. A replica that hears of the earlier view last knows what
-/// is decided, and must not vote for it there: after a crash it would find that the view began in two ways.
+/// One view began with no value at a slot, and a later view has decided a value there. A replica that enters
+/// the earlier view afterwards knows that value, but must not vote for it in that view. After a crash, its
+/// log would show two different starts of the view.
 #[test]
 fn what_a_later_view_has_decided_is_not_accepted_in_one_that_began_otherwise() {
     let mut table = table();
@@ -613,7 +620,8 @@ fn what_a_later_view_has_decided_is_not_accepted_in_one_that_began_otherwise() {
     assert_eq!(prepared_upon(&mut table, again), []);
 }
 
-/// A new-view is one record and one message. Whoever makes its view-change long keeps nobody from beginning a view.
+/// A new-view must fit one log record and one message. An oversized view-change must not keep the view from
+/// beginning.
 #[test]
 fn a_long_view_change_is_left_out_of_a_new_view_that_would_not_fit() {
     let mut table = Table::of(NODES, &Options { new_view_bytes_max: 1_000, ..options() });
@@ -633,7 +641,7 @@ fn a_long_view_change_is_left_out_of_a_new_view_that_would_not_fit() {
     assert_eq!(begun.changes.iter().map(|change| change.node.0).collect::<Vec<_>>(), [1, 2, 3]);
     table.run(everybody);
     assert!(table.replicas.iter().all(|replica| replica.core.view() == view && replica.faults.is_empty()));
-    // A primary that sends a longer one is no primary.
+    // A new-view that is too long is refused, and counts as a fault of its primary.
     let long = |node: u8| signed(Change { view: View(2), ..change(node, options().window) });
     let changes = [1, 2, 4].map(long).to_vec();
     let new_view =

@@ -1,4 +1,5 @@
-//! Clients that vouch for their batches by tags, one for each replica (`group.client_auth = "mac"`), and what they may try.
+//! Clients that authenticate their batches with one MAC per replica (`group.client_auth = "mac"`), and the
+//! attacks that this allows.
 
 use super::clients::{CLIENT, Group, LONG, REPLICAS, batch, batch_of, key};
 use quorate_consensus::{FaultKind, Input, RefusalKind, pbft};
@@ -17,7 +18,7 @@ fn unsigned(sequence: u64) -> Batch {
     Batch { signature: Signature::NONE, ..batch(sequence) }
 }
 
-/// With the client's tag for each of these.
+/// A batch with the client's MAC for each replica in `to`.
 fn mac_batch(sequence: u64, to: impl IntoIterator<Item = u8>) -> Batch {
     with_macs(unsigned(sequence), to)
 }
@@ -40,7 +41,7 @@ impl Group {
             self.tell(replica, Input::Request { from: batch.origin.node, batch: batch.clone() });
         }
     }
-    /// The client's link to the primary brings this batch. Why it is not ordered, if it is not.
+    /// The client sends this batch to the primary. Returns the reason if it is refused.
     fn propose_now(&mut self, batch: &Batch) -> Option<RefusalKind> {
         let primary = self.primary();
         self.tell(primary, Input::Propose { batch: batch.clone(), clock: Stamp(1) });
@@ -52,7 +53,7 @@ impl Group {
 }
 
 #[test]
-fn what_carries_a_tag_for_each_is_ordered_although_only_the_primary_hears_the_client() {
+fn a_batch_with_all_macs_is_ordered_although_only_the_primary_gets_it() {
     let mut group = group();
     for sequence in 1..=2 {
         assert_eq!(group.propose_now(&mac_batch(sequence, 1..=REPLICAS)), None);
@@ -63,9 +64,9 @@ fn what_carries_a_tag_for_each_is_ordered_although_only_the_primary_hears_the_cl
     assert_eq!((group.view(), group.faults.len()), (View(0), 0));
 }
 
-/// A primary may pass on other tags than it was given, or the client may have made them so.
+/// The wrong MACs may come from the client, or from a primary that has replaced them.
 #[test]
-fn tags_for_something_else_convince_nobody_until_the_client_signs() {
+fn a_batch_with_wrong_macs_waits_until_the_client_signs() {
     let mut group = group();
     let mismatched = Batch { macs: mac_batch(2, 1..=REPLICAS).macs, ..unsigned(1) };
     assert_eq!(group.propose_now(&mismatched), None);
@@ -77,7 +78,7 @@ fn tags_for_something_else_convince_nobody_until_the_client_signs() {
     assert_eq!(group.view(), View(0));
 }
 
-/// Behind the last number there is none, and nobody must look for it.
+/// The highest sequence number has no successor, and no replica may compute one.
 #[test]
 fn a_client_that_begins_with_the_last_number_of_all_harms_only_itself() {
     let mut group = group();
@@ -114,16 +115,17 @@ fn a_signature_that_comes_later_ends_the_doubt_and_costs_no_view() {
     assert_eq!(group.view(), View(0));
 }
 
-/// A client tells whoever leads, and nobody else, time and again. How many views that costs.
+/// A client repeatedly sends a batch to the current primary only. Returns the number of view changes that
+/// this causes.
 fn views_of_a_big_mac_client() -> u64 {
     let mut group = group();
     for sequence in 1..=8 {
         group.propose_now(&unsigned(sequence));
-        // Others want something as well, so all see that the group stands still.
+        // A correct client also submits a request, so that all replicas notice the stall.
         let honest = batch_of(NodeId(3), sequence);
         group.hear(1..=REPLICAS, &honest);
         group.run();
-        // Patience doubles with each view that is lost so soon.
+        // The timeout doubles with each view that fails so quickly.
         group.wait(4 * LONG);
         assert!(group.batches(4).contains(&(NodeId(3), sequence)), "round {sequence}");
         assert!(
@@ -155,7 +157,7 @@ fn without_that_a_big_mac_client_costs_a_view_each_time() {
 }
 
 #[test]
-fn a_client_whose_tags_hold_others_up_must_sign_before_a_view_is_lost() {
+fn a_client_whose_macs_delay_others_must_sign_before_a_view_is_lost() {
     let mut group = group();
     assert_eq!(group.propose_now(&unsigned(1)), None);
     group.run();
@@ -187,7 +189,7 @@ fn a_primary_cannot_make_up_what_no_client_said() {
         };
         Proposal { entry, signature, macs: macs.clone(), ..Proposal::default() }
     };
-    // Other commands under the name, and with the tags, of what the client did say.
+    // Other commands, with the origin, sequence number and MACs of the client's real batch.
     let forged = Batch { body: Body::new(b"forged!!".to_vec().into()), ..mac_batch(1, 1..=REPLICAS) };
     let proposals = vec![proposal(1, &forged)];
     let votes = vec![quorate_core::wire::pbft::Vote {
@@ -204,7 +206,7 @@ fn a_primary_cannot_make_up_what_no_client_said() {
     group.wait(LONG);
     (2..=4).for_each(|replica| assert_eq!(group.batches(replica), []));
     assert!(View(1) <= group.view(), "it is replaced");
-    // Without tags in use the same is a fault at once.
+    // In a group that does not use MACs, the same message is a fault at once.
     let mut strict = Group::new();
     let message = Message::PrePrepare { view: View(0), proposals, signature };
     strict.tell(2, Input::Receive { from: NodeId(1), message });
@@ -212,9 +214,9 @@ fn a_primary_cannot_make_up_what_no_client_said() {
     assert_eq!(strict.faults, [(NodeId(1), FaultKind::BadSignature)]);
 }
 
-/// In the simulated world, where nothing else goes wrong: it can end views, and breaks no promise.
+/// In a simulation without other faults, the client can cause view changes but violates no property.
 #[test]
-fn a_big_mac_client_among_others_costs_views_and_breaks_no_promise() {
+fn a_big_mac_client_among_others_costs_views_and_violates_no_property() {
     let run = |seed, faults| {
         let options = Options { protocol: ProtocolName::Pbft, nodes: Some(4), faults, ..Options::of(6_000) };
         quorate_sim::run(seed, &options).unwrap_or_else(|violation| panic!("seed {seed}: {violation}")).term
@@ -224,8 +226,9 @@ fn a_big_mac_client_among_others_costs_views_and_breaks_no_promise() {
     assert!(without < with, "{without} views without it, {with} with it");
 }
 
-/// Replicas that hear each other badly and a client whose tags convince some of them: whatever is executed is what the client
-/// said, everywhere in the same order, and once it signs, and nothing is lost any more, all of it is.
+/// The links lose messages, and the client's MACs are valid for only some replicas. All replicas execute only
+/// what the client sent, in the same order. Once the client signs and the losses stop, they execute all of
+/// it.
 #[test]
 fn what_some_hear_and_others_do_not_is_executed_by_all_or_by_none() {
     let mut views = 0;
@@ -258,7 +261,8 @@ fn what_some_hear_and_others_do_not_is_executed_by_all_or_by_none() {
     assert!(0 < views, "some of it cost views");
 }
 
-/// What has an old number has no effect, and is accepted without a tag. Its floor must not keep replicas from replying.
+/// A batch with an old sequence number has no effect, and is accepted without a MAC. Its `min_pending` must
+/// not stop the replicas from replying.
 #[test]
 fn a_primary_cannot_say_for_a_client_that_it_has_its_answer() {
     let mut group = group();

@@ -1,4 +1,5 @@
-//! What clients may try against a PBFT group: four real cores, whose messages arrive at once and whose writes are durable at once.
+//! Attacks of clients on a PBFT group. The group has four real cores, whose messages arrive at once and whose
+//! writes are durable at once.
 
 use quorate_consensus::pbft::{Options, Pbft, Setup};
 use quorate_consensus::{
@@ -24,11 +25,11 @@ pub(super) struct Group {
     pub(super) cores: Vec<Pbft>,
     pub(super) outs: Vec<Outbox>,
     executed: Vec<Vec<Entry>>,
-    /// View changes that were said, and accusations.
+    /// The number of view-changes sent, and the accusations made.
     changes: usize,
-    /// Nobody hears this one, and it hears nobody.
+    /// A replica that is cut off in both directions.
     pub(super) cut: Option<NodeId>,
-    /// What stands in the logs, and how often it was read back.
+    /// The entries in each replica's log, and the number of log reads.
     pub(super) values: Vec<BTreeMap<Slot, Entry>>,
     pub(super) reads: usize,
     pub(super) faults: Vec<(NodeId, FaultKind)>,
@@ -74,12 +75,12 @@ impl Group {
         self.cores[at].step(self.now, input, &mut self.outs[at]);
     }
 
-    /// Until nobody has anything to say.
+    /// Delivers messages until none is left.
     pub(super) fn run(&mut self) {
         self.run_losing(|| false);
     }
 
-    /// The same, where `is_lost` says of each message to a replica whether it does not come.
+    /// Like `run`, but drops each message for which `is_lost` returns true.
     pub(super) fn run_losing(&mut self, mut is_lost: impl FnMut() -> bool) {
         loop {
             let mut said = Vec::new();
@@ -104,7 +105,7 @@ impl Group {
                     }
                 }
                 for DigestAt { slot, .. } in std::mem::take(&mut out.digests) {
-                    // Of equal slots equal states.
+                    // The digest depends only on the slot, so all replicas agree on it.
                     let digest = Digest::of(&slot.0.to_le_bytes());
                     core.step(self.now, Input::Digested { slot, digest }, out);
                 }
@@ -135,12 +136,12 @@ impl Group {
         }
     }
 
-    /// Lets time go by in steps shorter than any patience.
+    /// Lets time pass in steps that are shorter than any timeout.
     pub(super) fn wait(&mut self, time: Duration) {
         self.wait_losing(time, || false);
     }
 
-    /// The same, with losses.
+    /// Like `wait`, with message loss.
     pub(super) fn wait_losing(&mut self, time: Duration, mut is_lost: impl FnMut() -> bool) {
         let until = self.now.after(time);
         while self.now < until {
@@ -159,7 +160,7 @@ impl Group {
         batches.map(|entry| (entry.origin.node, entry.sequence)).collect()
     }
 
-    /// Everybody hears of a batch.
+    /// Sends a batch to every replica.
     pub(super) fn hear_all(&mut self, batch: &Batch) {
         for replica in 1..=REPLICAS {
             self.tell(replica, Input::Request { from: batch.origin.node, batch: batch.clone() });
@@ -169,7 +170,7 @@ impl Group {
         self.now
     }
 
-    /// What the core of the first view's primary says to a batch.
+    /// Proposes a batch to the primary of the first view. Returns the reason if it is refused.
     pub(super) fn propose(&mut self, batch: Batch) -> Option<RefusalKind> {
         self.tell(1, Input::Propose { batch, clock: Stamp(1) });
         let refused = self.outs[0].refuse.pop().map(|refusal| refusal.why);
@@ -178,7 +179,7 @@ impl Group {
     }
 }
 
-/// What a log finds of what is wanted.
+/// Answers a fetch from the entries in `log`.
 fn entries(log: &BTreeMap<Slot, Entry>, fetch: &Fetch) -> Fetched {
     let Fetch::Entries { from, count, bytes } = *fetch else { panic!("no state is asked for") };
     let (mut found, mut sum) = (Vec::<Entry>::new(), 0);
@@ -204,9 +205,9 @@ pub(super) fn batch_of(node: NodeId, sequence: u64) -> Batch {
     batch
 }
 
-/// Its batches are signed and sound: nothing tells them from honest ones.
+/// The greedy client's batches are valid and signed, so they look like any others.
 #[test]
-fn who_asks_for_more_than_all_others_keeps_nobody_waiting() {
+fn a_greedy_client_delays_no_other() {
     let mut group = Group::with(&Options::default());
     let (greedy, modest) = (NodeId(4), NodeId(3));
     (1..=100).for_each(|sequence| {
@@ -219,9 +220,10 @@ fn who_asks_for_more_than_all_others_keeps_nobody_waiting() {
     assert!(place <= 16 && ordered.len() == 101, "{place} of {}", ordered.len());
 }
 
-/// A liar that keeps its share full at the primary, and tells the others of more, would else have each view left for that.
+/// Otherwise an attacker could end every view by keeping its share at the primary full while it sends more
+/// batches to the backups.
 #[test]
-fn what_finds_its_share_full_is_ordered_when_there_is_room_again() {
+fn a_batch_beyond_its_origins_share_is_ordered_once_there_is_space() {
     let mut group = Group::with(&Options { origin_batches_max: 1, ..Options::default() });
     let (greedy, clock) = (NodeId(4), Stamp(1));
     group.tell(1, Input::Propose { batch: batch_of(greedy, 1), clock });
@@ -233,13 +235,13 @@ fn what_finds_its_share_full_is_ordered_when_there_is_room_again() {
     assert_eq!((group.cores[0].view().0, group.now), (0, Instant::ZERO), "nobody had to wait");
 }
 
-/// As long as several views have patience.
+/// Longer than the timeouts of several views together.
 pub(super) const LONG: Duration = Duration::from_secs(3);
 
 #[test]
 fn big_mac_client_costs_no_slot_and_no_view() {
     let mut group = Group::new();
-    // Nobody can be shown to have been convinced: not the primary, not the backups, whoever gets it.
+    // Neither the primary nor a backup accepts a batch with a missing or wrong signature.
     for signature in [Signature::NONE, Signature([7; 64]), batch(2).signature] {
         let bad = Batch { signature, ..batch(1) };
         let is_unsigned = signature == Signature::NONE;
@@ -262,13 +264,14 @@ fn big_mac_client_costs_no_slot_and_no_view() {
         (0, vec![]),
         "no backup waits for what it does not believe"
     );
-    // The same client, honest again, is served: one batch that was bad convicts nobody else and blocks nothing.
+    // The same client is served once it behaves. One bad batch blocks nothing, and gets no other node
+    // accused.
     assert_eq!(group.propose(batch(1)), None);
     (1..=REPLICAS).for_each(|replica| assert_eq!(group.batches(replica), [(CLIENT, 1)]));
 }
 
 #[test]
-fn who_goes_on_forging_is_listened_to_ever_more_rarely_and_forgiven_when_it_stops() {
+fn a_forging_client_is_ignored_ever_longer_and_served_again_when_it_stops() {
     let mut group = Group::new();
     let forged = Batch { signature: Signature([7; 64]), ..batch(1) };
     let mut looked_at_ms = Vec::new();
@@ -302,7 +305,7 @@ fn a_request_that_only_one_backup_hears_is_ordered() {
 fn a_client_that_does_not_reach_the_primary_costs_a_busy_group_no_view() {
     let mut group = Group::new();
     (2..=REPLICAS).for_each(|backup| group.tell(backup, Input::Request { from: CLIENT, batch: batch(1) }));
-    // What is executed meanwhile puts off statuses, and with them whatever is done at their time.
+    // Steady execution postpones status messages, and with them all work that runs on the status timer.
     for sequence in 1..=100 {
         assert_eq!(group.propose(batch_of(NodeId(1), sequence)), None);
         group.wait(Duration::from_millis(10));

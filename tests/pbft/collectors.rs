@@ -1,4 +1,6 @@
-//! Votes by way of the primary, told at a table: what it costs, and what becomes of a group whose collector, or one of whose voters, lies.
+//! Scripted scenarios of vote collection, in which backups send their votes with MACs to the primary (the
+//! *collector*), and it relays them as certificates. They check the number of messages, and the outcome if
+//! the collector or a voter is Byzantine.
 
 use crate::pbft::cases::{everybody, options};
 use crate::pbft::fast::{executed, fast};
@@ -14,7 +16,6 @@ use quorate_sim::pbft_cluster::{Envelope, Table};
 use std::cell::Cell;
 use std::time::Duration;
 
-/// Replicas at the table.
 const NODES: usize = 7;
 
 fn table() -> Table {
@@ -22,7 +23,8 @@ fn table() -> Table {
     Table::of(NODES, &Options { collect_from: 1, request_timeout, ..options() })
 }
 
-/// A request is ordered while `read` sees each letter first. How many standstills that took.
+/// Orders a request, and lets `read` change or drop each message. Returns the number of stalls before all
+/// replicas executed it.
 fn order(
     table: &mut Table,
     sequence: u64,
@@ -41,8 +43,8 @@ fn order(
     panic!("request {sequence} is not executed by all after {:?}", table.now);
 }
 
-/// "5 n messages": a pre-prepare, a ballot and a certificate a phase, for each backup. All to all it would be 2 n^2, less what a node need
-/// not tell itself.
+/// "5 n messages": each backup gets a pre-prepare, and in each phase sends a vote and gets a certificate.
+/// Broadcasting would take 2 n^2, less the messages of a node to itself.
 #[test]
 fn a_batch_costs_messages_in_proportion_to_the_replicas() {
     let (mut table, mut said) = (table(), 0);
@@ -53,7 +55,7 @@ fn a_batch_costs_messages_in_proportion_to_the_replicas() {
     assert_eq!((standstills, said), (0, 5 * (NODES - 1)));
 }
 
-/// It answers who says where it stands, and passes on nothing.
+/// The collector still answers status messages, but relays no votes.
 #[test]
 fn a_collector_that_keeps_votes_back_is_done_without() {
     let mut table = table();
@@ -66,7 +68,7 @@ fn a_collector_that_keeps_votes_back_is_done_without() {
     assert!(table.replicas.iter().all(|replica| replica.core.view() == View(0)));
 }
 
-/// Two of the voters give the collector tags that hold for it, and for so many of the members.
+/// Two voters send MACs that are valid only for the collector and for `convinced` of the members.
 fn corrupt_macs(convinced: usize, mut envelope: Envelope) -> Envelope {
     if let (NodeId(3 | 4), Message::MacVotes(mac_votes)) = (envelope.from, &mut envelope.message) {
         let macs = mac_votes.macs.iter_mut().enumerate().filter(|(at, _)| convinced <= at % NODES);
@@ -75,9 +77,9 @@ fn corrupt_macs(convinced: usize, mut envelope: Envelope) -> Envelope {
     envelope
 }
 
-/// Whoever needs their votes gets it otherwise, and from then on the others'.
+/// A replica that needs those votes gets them directly at first, and relies on the other voters afterwards.
 #[test]
-fn voters_whose_tags_do_not_convince_all_stop_nobody_for_long() {
+fn voters_with_partly_invalid_macs_cause_only_a_short_stall() {
     for convinced in [0, 4] {
         let (mut table, directly) = (table(), Cell::new(0));
         let corrupting = |_: usize, envelope: Envelope| {
@@ -99,9 +101,10 @@ fn voters_whose_tags_do_not_convince_all_stop_nobody_for_long() {
     }
 }
 
-/// A quorum is there before the last of them, and those whom it does not convince need just these.
+/// The collector has a quorum before the last votes of the turn. Replicas that cannot verify that quorum need
+/// exactly those last votes.
 #[test]
-fn votes_that_come_in_one_burst_are_passed_on_to_all() {
+fn all_votes_of_one_turn_are_relayed() {
     let mut table = table();
     order(&mut table, 1, |_, envelope| Some(corrupt_macs(0, envelope)));
     let batch = table.replicas[1].batch(2, b"x");
@@ -124,7 +127,8 @@ fn votes_that_come_in_one_burst_are_passed_on_to_all() {
     assert_eq!(collected.count(), NODES - 1);
 }
 
-/// An authenticator has a tag for each receiver (TOCS 2002, 5.2): the primary cannot say what others have voted.
+/// An authenticator has a MAC for each receiver (TOCS 2002, 5.2), so the primary cannot forge the votes of
+/// others.
 #[test]
 pub fn a_collector_cannot_make_votes_up() {
     let mut table = table();
@@ -143,7 +147,7 @@ pub fn a_collector_cannot_make_votes_up() {
     let (attacker, victim) = (NodeId(1), NodeId(2));
     let own = |phase| keys(attacker, NODES).mac(victim, &vote_mac_input(GROUP_ONE, phase, View(0), &vote));
     for phase in [Phase::Prepare, Phase::Commit] {
-        // In the names of all others, with a tag that only its own key makes right.
+        // Votes in the names of all other replicas, with a MAC that is made with the primary's own key.
         let macs = (3..=NODES as u8).map(|node| (NodeId(node), own(phase).expect("it knows the victim")));
         let certificates = vec![Certificate { vote, macs: macs.collect() }];
         let collected = Message::Collected(Collected { phase, view: View(0), certificates });
@@ -154,7 +158,7 @@ pub fn a_collector_cannot_make_votes_up() {
 }
 
 #[test]
-fn a_ballot_without_a_tag_for_each_is_refused() {
+fn a_vote_without_a_mac_for_each_replica_is_refused() {
     let mut table = table();
     let votes = vec![Vote::default()];
     let mac_votes =
@@ -164,7 +168,7 @@ fn a_ballot_without_a_tag_for_each_is_refused() {
     assert_eq!(table.replicas[0].faults.len(), 1);
 }
 
-/// Replicas with the fast path that have told each other where they stand, as they do at the start.
+/// Replicas with the fast path that have exchanged their initial status messages.
 fn fast_table() -> Table {
     let request_timeout = Duration::from_millis(400);
     let mut table = Table::of(
@@ -195,7 +199,7 @@ fn a_collector_waits_once_for_a_silent_voter_and_again_soon_after_it_is_back() {
     assert_eq!(fast(&table), [3; NODES], "after two slots on which all have voted in time");
 }
 
-/// The collector knows that all have accepted the slot, and could convince nobody of it.
+/// The collector then knows that all replicas have accepted the slot, but cannot prove it to the others.
 #[test]
 pub fn a_vote_without_tags_ends_the_fast_path() {
     let mut table = fast_table();
@@ -213,7 +217,7 @@ pub fn a_vote_without_tags_ends_the_fast_path() {
 }
 
 #[test]
-fn spoilt_tags_cost_the_fast_path_and_one_standstill() {
+fn invalid_macs_cost_the_fast_path_and_one_stall() {
     for convinced in [0, 2, 4] {
         let mut table = fast_table();
         let corrupting = |_: usize, envelope: Envelope| Some(corrupt_macs(convinced, envelope));
@@ -226,7 +230,7 @@ fn spoilt_tags_cost_the_fast_path_and_one_standstill() {
 }
 
 #[test]
-fn the_fast_path_comes_back_when_tags_hold_again() {
+fn the_fast_path_returns_when_macs_are_valid_again() {
     let mut table = fast_table();
     order(&mut table, 1, |_, envelope| Some(corrupt_macs(0, envelope)));
     let mut fast_among = |sequences: std::ops::Range<u64>, after: Duration| {
@@ -243,7 +247,7 @@ fn the_fast_path_comes_back_when_tags_hold_again() {
 }
 
 #[test]
-fn who_is_not_awaited_is_told_with_the_next_pre_prepare_or_after_a_moment() {
+fn a_replica_that_is_not_awaited_gets_votes_with_the_next_pre_prepare_or_after_a_delay() {
     let mut table = fast_table();
     for sequence in 1..=3 {
         let mut batch = table.replicas[1].batch(sequence, b"x");
@@ -257,11 +261,13 @@ fn who_is_not_awaited_is_told_with_the_next_pre_prepare_or_after_a_moment() {
     assert_eq!(executed(&table, 0..NODES), [3; NODES]);
 }
 
-/// The collector shows one backup that all have accepted two requests, and both are cut off. Nobody else knows that anything prepared.
+/// The collector shows one backup that all replicas have accepted two requests, and then both are cut off. No
+/// other replica knows that anything prepared.
 #[test]
 fn what_a_collector_has_shown_to_one_outlives_the_view() {
     let mut table = fast_table();
-    // Whoever orders them anew begins with the lower node's.
+    // A primary that ordered them afresh would begin with the lower node's request, which gives the opposite
+    // order.
     for at in [2, 1] {
         let batch = table.replicas[at].batch(1, &[at as u8]);
         table.ask(&batch, 0..NODES);
@@ -282,9 +288,9 @@ fn what_a_collector_has_shown_to_one_outlives_the_view() {
     table.agree(0..NODES);
 }
 
-/// Both say that they are a slot behind.
+/// Both status messages report that the sender is one slot behind.
 #[test]
-fn who_moves_is_not_answered_and_who_stands_still_is() {
+fn only_a_stalled_replica_gets_an_answer_to_its_status() {
     let mut table = fast_table();
     order(&mut table, 1, |_, envelope| Some(envelope));
     let answers = [true, false].map(|moves| {
@@ -297,7 +303,7 @@ fn who_moves_is_not_answered_and_who_stands_still_is() {
 }
 
 #[test]
-fn a_later_batch_of_the_same_origin_says_by_its_floor_what_needs_no_reply() {
+fn the_min_pending_of_a_later_batch_shows_what_needs_no_reply() {
     let mut table = fast_table();
     let origin = table.replicas[1].batch(1, b"x").origin;
     let first = Entry { origin, sequence: 1, ..Entry::default() };
@@ -312,9 +318,10 @@ fn a_later_batch_of_the_same_origin_says_by_its_floor_what_needs_no_reply() {
     }
 }
 
-/// Two liars tell one backup alone of their prepares, and never commit. It has heard all, and the quorum needs its commit.
+/// Two Byzantine replicas send their prepares to one backup only, and never commit. That backup has all
+/// prepares, but the quorum still needs its commit.
 #[test]
-fn who_hears_more_votes_than_the_collector_commits_all_the_same() {
+fn a_backup_with_more_votes_than_the_collector_still_commits() {
     let mut table = fast_table();
     let tamper = |from: usize, envelope: Envelope| match envelope.message {
         Message::MacVotes(MacVotes { phase, view, votes, .. }) if 5 <= from => {

@@ -1,11 +1,12 @@
-//! Power losses of every replica in turn and of all at once. As published PBFT keeps what it accepted in memory, where a replica that
-//! returns without it counts as a liar; here a crash makes a replica slow (Bessani and others, USENIX ATC 2013).
+//! Power losses of every replica in turn, and of all at once. Published PBFT keeps accepted values in memory,
+//! so a replica that restarts without them counts as Byzantine. Here they are logged, so a crash only makes a
+//! replica slow (Bessani and others, USENIX ATC 2013).
 
 use super::cases::{everybody, options, order};
 use quorate_sim::pbft_cluster::Table;
 use std::time::Duration;
 
-/// Nobody was accused of anything, or is said to be convicted.
+/// Asserts that no replica was accused or proven faulty.
 fn nobody_is_blamed(table: &Table) {
     for replica in &table.replicas {
         assert!(replica.faults.is_empty(), "{:?}", replica.faults);
@@ -19,7 +20,7 @@ fn crash_of_every_replica_in_turn_and_of_all_at_once() {
     for round in (1..=80).step_by(2) {
         order(&mut table, round);
         let batch = table.replicas[1].batch(round + 1, &[(round + 1) as u8]);
-        // One more is under way when the power fails.
+        // One more request is in flight when the power fails.
         table.ask(&batch, 0..4);
         let now = table.now;
         if round % 5 == 0 {
@@ -37,9 +38,9 @@ fn crash_of_every_replica_in_turn_and_of_all_at_once() {
     }
 }
 
-/// All lose power with everything that was not written yet: nobody contradicts what it said before.
+/// All replicas lose power and their unfinished writes. None may contradict a message that it sent before.
 #[test]
-fn crash_of_all_with_writes_under_way_breaks_no_word() {
+fn crash_of_all_with_pending_writes_contradicts_no_vote() {
     for finished in 0..16_u32 {
         let mut table = Table::of(4, &options());
         order(&mut table, 1);

@@ -1,4 +1,5 @@
-//! Early pre-prepares, told at a table: backups write while the primary's disk is still busy, and what it forgets makes no liar of it.
+//! Scripted scenarios of early pre-prepares, which the primary sends before its own write is durable. The
+//! backups write in parallel, and a primary that loses the write in a crash must not equivocate.
 
 use crate::pbft::cases::{everybody, options, order, without};
 use crate::pbft::fast::{executed, fast};
@@ -17,7 +18,7 @@ fn early() -> Options {
     Options { early_pre_prepares: true, fast_path: true, ..options() }
 }
 
-/// One request is executed, and the primary's disk stands still from now on.
+/// Executes one request, and then stalls the primary's disk.
 fn with_slow_primary(options: &Options) -> Table {
     let mut table = Table::of(NODES, options);
     order(&mut table, 1);
@@ -25,7 +26,7 @@ fn with_slow_primary(options: &Options) -> Table {
     table
 }
 
-/// The primary is asked for a request. All letters that follow without any time passing.
+/// Submits a request to the primary, and returns all messages that follow without any time passing.
 fn ask(table: &mut Table, sequence: u64, may: impl Fn(usize, usize) -> bool) -> Vec<Envelope> {
     let (batch, mut envelopes) = (table.replicas[1].batch(sequence, &[sequence as u8]), Vec::new());
     table.ask(&batch, [PRIMARY]);
@@ -63,7 +64,7 @@ fn backups_write_beside_the_primary_and_its_prepare_decides() {
     assert_eq!(fast(&table), [2; NODES]);
 }
 
-/// Two backups and a primary that may forget it are no quorum.
+/// Two backups are not a quorum together with a primary whose write is not durable yet.
 #[test]
 pub fn an_early_pre_prepare_is_no_vote() {
     let mut table = with_slow_primary(&Options { fast_path: false, ..early() });
@@ -112,7 +113,7 @@ fn a_primary_that_has_assigned_nothing_keeps_its_view_over_a_restart() {
     assert!(table.replicas.iter().all(|replica| replica.core.view() == View(0)));
 }
 
-/// Its log does not say whether the pre-prepare was early.
+/// The backup's log does not record whether the pre-prepare was early.
 #[test]
 fn a_backup_that_restarts_is_told_the_primarys_prepare_again() {
     let request_timeout = Duration::from_millis(1_600);
@@ -139,7 +140,7 @@ fn a_primary_does_not_run_far_ahead_of_its_disk() {
     assert_eq!(executed(&table, 0..NODES), [200; NODES]);
 }
 
-/// Two of three are a quorum, so no tag of a third replica is passed on.
+/// Two of three replicas are a quorum, so the collector relays no MAC of a third replica.
 #[test]
 fn a_collector_of_three_tells_its_own_prepare() {
     let mut table = Table::of(3, &Options { collect_from: 1, fast_path: false, ..early() });
@@ -147,7 +148,8 @@ fn a_collector_of_three_tells_its_own_prepare() {
     assert_eq!(executed(&table, 0..3), [3, 3, 0]);
 }
 
-/// Backups count it as its primary's prepare, and a primary that restarts makes up for nothing: it resigns.
+/// Backups count the new-view as the primary's prepare. A primary that restarts does not redo lost writes: it
+/// resigns.
 #[test]
 fn a_new_view_waits_until_its_primary_has_written_what_it_begins_with() {
     let (mut table, heir) = (Table::of(NODES, &early()), 1);

@@ -1,5 +1,5 @@
-//! The fast path, told at a table: what all have accepted needs no commits, whoever is silent costs one wait, and what was decided in this
-//! way outlives the view.
+//! Scripted scenarios of the fast path, on which a value that all replicas have accepted needs no commits. A
+//! silent replica causes only one wait, and a value that was decided on the fast path survives a view change.
 
 use crate::pbft::cases::{everybody, options, without};
 use quorate_consensus::Input;
@@ -10,9 +10,8 @@ use quorate_core::wire::pbft::Message;
 use quorate_sim::pbft_cluster::{Envelope, Table};
 use std::time::Duration;
 
-/// Replicas at the table.
 const NODES: usize = 4;
-/// The one that alone hears what all have accepted, or that falls silent.
+/// The replica that alone receives all prepares, or that falls silent.
 const LAST: usize = 3;
 
 fn table() -> Table {
@@ -24,11 +23,11 @@ pub fn fast(table: &Table) -> Vec<u64> {
 pub fn executed(table: &Table, replicas: std::ops::Range<usize>) -> Vec<u64> {
     table.replicas[replicas].iter().map(|replica| replica.core.executed().0).collect()
 }
-/// A request is told to all. How many letters about its slot there are until nobody writes any more.
+/// Sends a request to all replicas. Returns the number of messages about its slot until the group is quiet.
 fn ask(table: &mut Table, sequence: u64, read: impl FnMut(usize, Envelope) -> Option<Envelope>) -> usize {
     ask_of(table, &[], sequence, read)
 }
-/// The same of a client that waits for the replies of certain nodes.
+/// Like `ask`, for a client that waits for the replies of certain nodes.
 fn ask_of(
     table: &mut Table,
     awaited: &[u8],
@@ -56,7 +55,7 @@ fn order(
     });
     said
 }
-/// Time passes until all of these have executed the first request, in the first view.
+/// Lets time pass until all these replicas have executed the first request, in the first view.
 fn wait(
     table: &mut Table,
     replicas: std::ops::Range<usize>,
@@ -78,7 +77,7 @@ fn what_all_accept_is_decided_by_pre_prepares_and_prepares_alone() {
     assert_eq!((executed(&table, 0..NODES), fast(&table)), (vec![3; NODES], vec![3; NODES]));
 }
 
-/// A table whose replicas have told each other where they stand, as they do at the start.
+/// A group whose replicas have exchanged their initial status messages.
 fn calm_table() -> Table {
     let mut table = table();
     table.pass_for(Duration::from_millis(1), everybody);
@@ -86,7 +85,7 @@ fn calm_table() -> Table {
 }
 
 #[test]
-fn who_is_awaited_decides_at_once_and_the_others_a_moment_later() {
+fn awaited_replicas_decide_at_once_and_the_others_a_moment_later() {
     let mut table = calm_table();
     for sequence in 1..=3 {
         let said = ask_of(&mut table, &[1, 2], sequence, |_, envelope| Some(envelope));
@@ -121,9 +120,9 @@ fn nobody_replies_to_what_its_origin_has_its_answer_to() {
     }
 }
 
-/// What one client waits for must not delay what another one does.
+/// Votes that are deferred for one client's request must not delay another client's.
 #[test]
-fn who_is_told_of_a_vote_is_told_of_all_before_it() {
+fn a_vote_is_sent_with_all_deferred_votes_before_it() {
     let mut table = calm_table();
     ask_of(&mut table, &[1, 2], 1, |_, envelope| Some(envelope));
     ask_of(&mut table, &[1, 3], 2, |_, envelope| Some(envelope));
@@ -135,9 +134,9 @@ fn who_is_told_of_a_vote_is_told_of_all_before_it() {
     assert_eq!((executed(&table, 0..NODES), fast(&table)), (vec![4; NODES], vec![4; NODES]));
 }
 
-/// A client may name whomever it likes: nobody at all, or one that is silent.
+/// A client may wait for any node, even one that does not exist or is silent.
 #[test]
-fn whoever_is_awaited_the_others_decide_soon() {
+fn the_others_decide_soon_whichever_replica_is_awaited() {
     for awaited in [&[9][..], &[LAST as u8 + 1]] {
         let mut table = calm_table();
         let (began, silent) =
@@ -150,7 +149,7 @@ fn whoever_is_awaited_the_others_decide_soon() {
     }
 }
 
-/// The others wait for it once, and not again before it votes in time again.
+/// The others wait for it once, and not again until it has voted in time.
 #[test]
 fn a_silent_replica_is_waited_for_once() {
     let mut table = table();
@@ -170,9 +169,10 @@ fn a_silent_replica_is_waited_for_once() {
     assert!(table.replicas.iter().all(|replica| replica.core.view() == View(0)));
 }
 
-/// One vote is lost on its way to one replica. The others have decided without a commit, and give theirs when it sends its own.
+/// One replica misses a prepare. The others have decided without commits, and send theirs when they get its
+/// commit.
 #[test]
-fn who_has_missed_a_vote_is_given_commits() {
+fn a_replica_that_missed_a_prepare_gets_commits() {
     let mut table = table();
     let misses = |from: usize, envelope: Envelope| {
         let is_lost =
@@ -185,8 +185,8 @@ fn who_has_missed_a_vote_is_given_commits() {
     wait(&mut table, 0..NODES, misses);
 }
 
-/// One replica alone has heard that all accepted two requests, and executed them. The others begin a view without it, and nobody there says
-/// that anything prepared.
+/// Only one replica has learnt that all accepted two requests, and has executed them. The others begin a view
+/// without it, and none of them reports anything as prepared.
 #[test]
 pub fn what_was_decided_on_the_fast_path_outlives_the_view() {
     let mut table = table();
@@ -194,7 +194,8 @@ pub fn what_was_decided_on_the_fast_path_outlives_the_view() {
         let is_vote = matches!(envelope.message, Message::Prepare { .. });
         (!is_vote || envelope.to == NodeId(4)).then_some(envelope)
     };
-    // Whoever orders them anew begins with the lower node's.
+    // A primary that ordered them afresh would begin with the lower node's request, which gives the opposite
+    // order.
     for at in [2, 1] {
         let batch = table.replicas[at].batch(1, &[at as u8]);
         table.ask(&batch, 0..NODES);

@@ -1,4 +1,5 @@
-//! Floods, told at a table: who is barred, who is not, and what becomes of a primary that is (`protocol::pbft::floods`).
+//! Scripted scenarios of message floods: which replicas are blocked, which are not, and what happens to a
+//! blocked primary (`protocol::pbft::floods`).
 
 use super::cases::{everybody, options};
 use super::fast::executed;
@@ -8,16 +9,16 @@ use quorate_core::base::{Digest, NodeId, Slot, View};
 use quorate_core::wire::pbft::{Message, Status, Vote};
 use quorate_sim::pbft_cluster::{Envelope, Table};
 
-/// More messages than anybody may waste.
+/// More useless messages than any replica may send.
 const MANY: u64 = 800;
 
-/// A table whose replicas have told each other where they stand.
+/// A group whose replicas have exchanged their initial status messages.
 fn acquainted(nodes: usize, options: &Options) -> Table {
     let mut table = Table::of(nodes, options);
     table.pass_for(options.status_every, everybody);
     table
 }
-/// These nodes take turns in sending a seat votes for slots that are far away.
+/// These nodes take turns sending the replica `at` votes for distant slots.
 fn flood(table: &mut Table, at: usize, nodes: &[u8]) {
     for slot in 0..MANY {
         let votes = vec![Vote { slot: Slot(1 << 40 | slot), digest: Digest([1; 32]) }];
@@ -36,7 +37,7 @@ fn order(table: &mut Table, sequence: u64) {
 }
 
 #[test]
-fn who_floods_is_not_heard_for_a_while_and_no_more_than_f_are() {
+fn at_most_f_flooding_replicas_are_blocked_for_a_while() {
     let mut table = acquainted(4, &options());
     order(&mut table, 1);
     table.run(everybody);
@@ -63,16 +64,16 @@ fn the_backlog_of_a_silent_link_is_no_flood() {
     assert_eq!(blocked(&table, 1), [4]);
 }
 
-/// It may have been away, and this is the first link that has come up.
+/// The replica may have been away, and this may be the first link that has come up.
 #[test]
-fn who_has_heard_no_quorum_bars_nobody() {
+fn a_replica_that_has_heard_no_quorum_blocks_no_peer() {
     let mut table = Table::of(4, &options());
     flood(&mut table, 1, &[4]);
     assert!(blocked(&table, 1).is_empty());
 }
 
 #[test]
-fn a_primary_is_not_barred_for_what_was_on_its_way_when_its_view_ended() {
+fn a_primary_is_not_blocked_for_messages_in_flight_when_its_view_ended() {
     let mut table = acquainted(4, &options());
     order(&mut table, 1);
     let is_assignment = |envelope: &&Envelope| matches!(envelope.message, Message::PrePrepare { .. });
@@ -87,9 +88,9 @@ fn a_primary_is_not_barred_for_what_was_on_its_way_when_its_view_ended() {
     assert_eq!(blocked(&table, 2), [1], "but for going on so");
 }
 
-/// After a pause one link's backlog is read before any other's.
+/// After a pause, the backlog of one link is read before that of any other.
 #[test]
-fn a_replica_whose_votes_all_lie_beyond_the_window_is_not_barred() {
+fn a_replica_whose_votes_are_all_beyond_the_window_is_not_blocked() {
     let mut table = acquainted(4, &options());
     for slot in 1..=MANY {
         let votes = vec![Vote { slot: Slot(slot), digest: Digest([1; 32]) }];
@@ -106,7 +107,7 @@ fn what_f_plus_one_waste_alike_is_no_flood() {
 }
 
 #[test]
-fn a_replica_whose_votes_all_come_too_late_is_not_barred() {
+fn a_replica_whose_votes_all_come_too_late_is_not_blocked() {
     let (mut table, mut late) = (acquainted(4, &options()), Vec::new());
     for sequence in 1..=MANY {
         order(&mut table, sequence);
@@ -128,7 +129,7 @@ fn a_replica_whose_votes_all_come_too_late_is_not_barred() {
 }
 
 #[test]
-fn a_backup_that_passes_every_request_on_too_late_is_not_barred() {
+fn a_backup_that_forwards_every_request_too_late_is_not_blocked() {
     let mut table = acquainted(4, &options());
     for sequence in 1..=MANY {
         order(&mut table, sequence);
@@ -144,9 +145,10 @@ fn a_backup_that_passes_every_request_on_too_late_is_not_barred() {
     assert_eq!(blocked(&table, 1), [4], "but for telling them to who does not lead");
 }
 
-/// The liar tells a backup of many batches, and the primary of one that gives them all up: whatever the backup passes on comes too late.
+/// The attacker sends a backup many batches, and the primary one batch that supersedes them all. Everything
+/// that the backup forwards is then out of date.
 #[test]
-fn a_liar_cannot_have_a_correct_backup_barred_for_what_that_passes_on() {
+fn an_attacker_cannot_get_a_correct_backup_blocked_for_forwarding() {
     let mut table = acquainted(4, &options());
     for round in 1..=2 {
         let last = round * MANY;
@@ -176,9 +178,9 @@ fn others_batches_are_waste_also_when_they_come_as_if_to_a_primary() {
     assert_eq!(blocked(&table, 1), [4]);
 }
 
-/// Views of the last epoch are far away by their numbers, too.
+/// The views of the previous epoch also have distant numbers.
 #[test]
-fn a_replica_whose_votes_are_several_views_late_is_not_barred() {
+fn a_replica_whose_votes_are_several_views_late_is_not_blocked() {
     let mut table = acquainted(4, &options());
     for primary in 0..3 {
         table.replicas[primary].step(table.now, Input::Transfer { to: None });
@@ -197,7 +199,8 @@ fn a_replica_whose_votes_are_several_views_late_is_not_barred() {
     assert_eq!(blocked(&table, 1), [3], "unless it begins anew with each of them");
 }
 
-/// Markers of reads are ordered again, for a replica that has restarted may wait for one. They would fill the share of their origin.
+/// A replayed read marker is ordered again, because a restarted replica may be waiting for it. Without a
+/// limit, replays would fill their origin's share.
 #[test]
 fn replayed_markers_take_few_slots() {
     let mut table = acquainted(4, &options());

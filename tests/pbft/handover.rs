@@ -1,4 +1,4 @@
-//! A primary that goes down in order: the others need no time-out to go on without it.
+//! A primary that shuts down gracefully hands over, so the others continue without waiting for a timeout.
 
 use super::cases::options;
 use super::clients::{CLIENT, Group, LONG, REPLICAS, batch, key};
@@ -15,7 +15,7 @@ fn views(group: &Group) -> Vec<(View, bool)> {
 fn the_next_view_begins_at_once_with_what_was_on_its_way() {
     let mut group = Group::new();
     assert_eq!(group.propose(batch(1)), None);
-    // Assigned and said to nobody when the primary is told to go.
+    // This batch has a slot, but has not been sent yet when the primary is told to drain.
     group.hear_all(&batch(2));
     group.tell(1, Input::Drain);
     assert!(!group.cores[0].is_drained(), "somebody must lead first");
@@ -39,9 +39,9 @@ fn a_backup_that_goes_down_is_no_reason_for_another_view_and_leads_none() {
 }
 
 #[test]
-fn an_operator_may_wish_that_the_next_in_turn_leads_and_nobody_else() {
+fn leadership_can_be_transferred_only_to_the_next_primary() {
     let mut group = Group::new();
-    // Who has said nothing yet may not be there.
+    // A replica that has sent nothing yet may be down, so the replicas first exchange status messages.
     group.wait(LONG);
     let now = group.now();
     let wish = |group: &mut Group, of, to: Option<u8>| {
@@ -88,7 +88,7 @@ fn a_primary_that_resigns_towards_one_backup_alone_parts_it_from_nobody() {
 }
 
 #[test]
-fn a_primary_without_room_passes_its_view_on_at_once_and_goes_on_as_a_backup() {
+fn a_primary_with_a_full_disk_hands_over_at_once_and_continues_as_a_backup() {
     let mut group = Group::new();
     assert_eq!(group.propose(batch(1)), None);
     group.cores[0].set_log_space(LogSpace::None);
@@ -101,7 +101,7 @@ fn a_primary_without_room_passes_its_view_on_at_once_and_goes_on_as_a_backup() {
 }
 
 #[test]
-fn a_primary_without_room_orders_nothing_that_it_hears_of() {
+fn a_primary_with_a_full_disk_orders_nothing() {
     let mut group = Group::new();
     group.cores.iter_mut().for_each(|core| core.set_log_space(LogSpace::None));
     group.run();
@@ -115,14 +115,14 @@ fn a_primary_without_room_orders_nothing_that_it_hears_of() {
 }
 
 #[test]
-fn where_no_disk_has_room_views_do_not_chase_each_other() {
+fn views_do_not_keep_changing_when_all_disks_are_full() {
     let mut group = Group::new();
     group.cores.iter_mut().for_each(|core| core.set_log_space(LogSpace::None));
     group.run();
     assert_eq!(views(&group), [(View(4), true); 4], "each has passed its turn on, once");
     group.wait(LONG);
     assert_eq!(views(&group), [(View(4), true); 4]);
-    // With room again a shortage is news.
+    // Once there has been space again, a new shortage causes a new handover.
     let primary = group.cores.iter().position(|core| core.is_leader()).expect("somebody leads");
     group.cores.iter_mut().for_each(|core| core.set_log_space(LogSpace::Enough));
     let before = views(&group)[0].0;
@@ -132,7 +132,7 @@ fn where_no_disk_has_room_views_do_not_chase_each_other() {
 }
 
 #[test]
-fn a_primary_does_not_wait_for_an_heir_when_all_have_gone() {
+fn a_primary_does_not_wait_for_a_successor_when_all_have_gone() {
     let mut table = Table::of(4, &options());
     let (timeout, nobody) = (options().request_timeout, |_, _| false);
     table.replicas[0].step(table.now, Input::Drain);

@@ -1,4 +1,6 @@
-//! Reconfiguration, told at a table: members come and go and keys change, in calm and in trouble (`protocol::pbft::epochs`).
+//! Scripted scenarios of reconfiguration: members and keys change, with and without faults
+//! (`protocol::pbft::epochs`). An *epoch* is a period with fixed members and keys, and its *boundary* is its
+//! last slot.
 
 use super::cases::{everybody, options};
 use bytes::Bytes;
@@ -12,33 +14,33 @@ use quorate_sim::host::{CLIENT, client, keys, member, reconfig, signed_by};
 use quorate_sim::pbft_cluster::{Envelope, Table};
 use std::time::Duration;
 
-/// Long enough for whatever is asked again now and then.
+/// Long enough for every periodic retry.
 const LONG: Duration = Duration::from_secs(2);
 
-/// Members with the numbers of their keys.
+/// A membership, from the id and the key generation of each member.
 fn membership(epoch: u64, faulty: u8, members: &[(u8, u8)], retired: &[u8]) -> Membership {
     let retired: NodeSet = retired.iter().copied().map(NodeId).collect();
     let members = members.iter().map(|(id, key)| member(NodeId(*id), *key)).collect();
     Membership { epoch, faulty, retired, operator: operator(0), members, ..Membership::default() }
 }
 
-/// The operator's key of that number.
+/// The operator's key of this generation.
 fn operator(generation: u8) -> VerifyingKey {
     member(OPERATOR, generation).signing_key
 }
 
-/// Four members, of which the third has other keys.
+/// Four members, of which the third has new keys.
 fn rotated() -> Membership {
     membership(1, 1, &[(1, 0), (2, 0), (3, 1), (4, 0)], &[])
 }
 
-/// Everybody who is there hears of an amendment.
+/// Sends a reconfiguration request to every replica.
 fn reconfigure(table: &mut Table, next: &Membership) {
     let batch = reconfig(&options(), next.clone(), 1);
     table.ask(&batch, 0..table.replicas.len());
 }
 
-/// A request of a seat's clients is executed by these seats.
+/// Submits a request from the replica `from`, and checks that `replicas` execute it.
 fn order(table: &mut Table, from: usize, sequence: u64, replicas: &[usize]) {
     let batch = table.replicas[from].batch(sequence, &[sequence as u8, from as u8]);
     table.ask(&batch, replicas.iter().copied());
@@ -59,7 +61,7 @@ fn epochs(table: &Table) -> Vec<u64> {
     table.replicas.iter().map(|replica| replica.core.epoch()).collect()
 }
 
-/// The group goes over to `next`.
+/// Reconfigures the group to `next`.
 fn go_over(table: &mut Table, next: &Membership) {
     reconfigure(table, next);
     table.pass_for(LONG, everybody);
@@ -83,7 +85,7 @@ fn replace_a_member() {
     table.join(NodeId(5), 4, &options(), (base, &next));
     order(&mut table, 1, 2, &[0, 1, 2, 4]);
     order(&mut table, 4, 1, &[0, 1, 2, 4]);
-    // It counts: with another one away, three of four go on.
+    // The new member counts: with another member away, three of four still make progress.
     let batch = table.replicas[1].batch(3, b"x");
     table.ask(&batch, [0, 1, 4]);
     table.pass_for(LONG, |from, to| from != 2 && to != 2);
@@ -99,7 +101,7 @@ fn add_a_member() {
     let base = table.replicas[2].core.epoch_base();
     table.join(NodeId(5), 4, &options(), (base, &next));
     order(&mut table, 0, 1, &[0, 1, 2, 3, 4]);
-    // Four of five must agree now: three do not.
+    // The quorum is now four of five, so three cannot decide.
     let (executed, batch) = (table.replicas[0].core.executed(), table.replicas[0].batch(2, b"x"));
     table.ask(&batch, [0, 1, 2]);
     table.pass_for(LONG, |from, to| from < 3 && to < 3);
@@ -107,7 +109,7 @@ fn add_a_member() {
     order(&mut table, 3, 1, &[0, 1, 2, 3, 4]);
 }
 
-/// Also: whoever was removed no longer counts.
+/// Also checks that the removed member's votes no longer count.
 #[test]
 fn remove_a_member() {
     let mut table = Table::of(5, &options());
@@ -118,7 +120,7 @@ fn remove_a_member() {
     let (removed, now) = (NodeId(5), table.now);
     let slot = table.replicas[0].core.executed().next();
     let view = table.replicas[0].core.view();
-    // Two of four, and whoever is no member says yes to everything.
+    // Only two of four members are connected, and the removed member votes for everything.
     let batch = table.replicas[0].batch(1, b"x");
     table.ask(&batch, [0, 1]);
     let pair = |from: usize, to: usize| from < 2 && to < 2;
@@ -138,12 +140,12 @@ fn remove_a_member() {
     assert!(table.replicas[..2].iter().all(|replica| replica.core.executed() < slot), "two of four decide");
 }
 
-/// A key of an epoch that is over is worth nothing, whoever has got hold of it.
+/// A key of an earlier epoch is worthless, even to a thief.
 #[test]
 pub fn a_key_of_an_earlier_epoch_signs_nothing() {
     let mut table = Table::of(4, &options());
     go_over(&mut table, &rotated());
-    // The owner goes on with its new key.
+    // The owner continues with its new key.
     order(&mut table, 2, 1, &[0, 1, 2, 3]);
     nobody_is_blamed(&table);
     let mut stolen = table.replicas[2].batch(2, b"theft");
@@ -156,8 +158,8 @@ pub fn a_key_of_an_earlier_epoch_signs_nothing() {
     );
 }
 
-/// Whoever has stolen the operator's key is refused once the operator has another one: by those who slept through that, and after a
-/// restart.
+/// A stolen operator key is refused after its rotation, also by replicas that missed the rotation, and after
+/// a restart.
 #[test]
 fn an_operators_key_of_an_earlier_epoch_changes_nothing() {
     let mut table = Table::of(4, &options());
@@ -180,7 +182,8 @@ fn an_operators_key_of_an_earlier_epoch_changes_nothing() {
     order(&mut table, 2, 1, &[0, 1, 2, 3]);
 }
 
-/// A native client is let in, given another key and taken out: only the key of the present epoch has anything ordered.
+/// A native client is added, given a new key and removed. Only batches signed with its key of the current
+/// epoch are ordered.
 #[test]
 fn native_clients_come_and_go_and_change_their_keys() {
     let mut table = Table::of(4, &options());
@@ -200,7 +203,7 @@ fn native_clients_come_and_go_and_change_their_keys() {
     }
 }
 
-/// Three of seven were a quorum when there were four.
+/// Three votes were a quorum of four members, but are not a quorum of seven.
 #[test]
 pub fn a_quorum_of_an_earlier_epoch_decides_nothing() {
     let mut table = Table::of(4, &options());
@@ -222,8 +225,9 @@ pub fn a_quorum_of_an_earlier_epoch_decides_nothing() {
     nobody_is_blamed(&table);
 }
 
-/// Of seven two may lie, of six one. A replica that has slept is told a lie by two, one of whom then leaves: in the next epoch two voices
-/// are enough, but not these.
+/// Seven members tolerate two faults, and six tolerate one. Two attackers send a false decision to a lagging
+/// replica, and one of them is then removed. Two matching reports suffice in the next epoch, but these two
+/// must not count.
 #[test]
 pub fn what_was_said_in_an_earlier_epoch_decides_nothing() {
     const SLEEPER: usize = 4;
@@ -264,7 +268,8 @@ fn rotate_every_key_one_after_the_other() {
     nobody_is_blamed(&table);
 }
 
-/// The primary is gone when the amendment has been executed: the next one leads the group to its boundary.
+/// The primary fails after the reconfiguration has been executed. The next primary leads the group to the
+/// epoch's boundary.
 #[test]
 fn during_a_view_change() {
     let mut table = Table::of(4, &options());
@@ -273,7 +278,7 @@ fn during_a_view_change() {
     let is_reconfiguring =
         |table: &Table| table.replicas[1..].iter().all(|replica| replica.core.boundary().is_some());
     for _ in 0..50 {
-        // Nothing but the amendment is assigned before the primary falls silent.
+        // Only the reconfiguration gets a slot before the primary falls silent.
         table.run_with(everybody, |_, envelope| match &envelope.message {
             Message::PrePrepare { proposals, .. }
                 if proposals.iter().any(|p| p.entry.kind == EntryKind::Empty) =>
@@ -296,7 +301,7 @@ fn during_a_view_change() {
     assert_eq!(epochs(&table), [1; 4], "who was away follows");
 }
 
-/// All of it together takes many times a request's patience.
+/// Reaching the boundary takes many times the request timeout.
 #[test]
 fn a_slow_group_serves_its_clients_on_the_way_to_its_boundary_and_keeps_its_view() {
     let mut table = Table::of(4, &options());
@@ -323,7 +328,7 @@ fn a_slow_group_serves_its_clients_on_the_way_to_its_boundary_and_keeps_its_view
     assert_eq!(served.map(|entry| entry.slot), Some(Slot(4)), "behind the one step that was under way");
 }
 
-/// A primary that never fills the way to the boundary is replaced.
+/// A primary that never fills the slots up to the boundary is replaced.
 #[test]
 fn a_primary_that_keeps_the_group_in_its_epoch_is_left() {
     let mut table = Table::of(4, &options());
@@ -350,13 +355,13 @@ fn a_primary_that_keeps_the_group_in_its_epoch_is_left() {
 pub fn a_forged_or_repeated_amendment_changes_nothing() {
     let mut table = Table::of(4, &options());
     order(&mut table, 1, 1, &[0, 1, 2, 3]);
-    // A member signs what only the operator may.
+    // A member signs a request that only the operator may sign.
     let mut forged = reconfig(&options(), rotated(), 1);
     forged.signature = keys(NodeId(2), 4).sign(&signed_batch(GROUP_ONE, &forged));
     let mut of_another_pace = options();
     of_another_pace.window *= 2;
     let misfit = reconfig(&of_another_pace, rotated(), 1);
-    // What the operator signs for another cluster, or for another group of this one, is worth nothing here.
+    // The operator's signature for another cluster, or for another group of this cluster, is not valid here.
     let signed = |mut batch: Batch, group: GroupId| {
         batch.signature = keys(OPERATOR, 4).sign(&signed_batch(group, &batch));
         batch
@@ -368,7 +373,7 @@ pub fn a_forged_or_repeated_amendment_changes_nothing() {
     elsewhere.body = Body::new(content.encode().into());
     let elsewhere = signed(elsewhere, GROUP_ONE);
     let skips = reconfig(&options(), membership(2, 1, &[(1, 0), (2, 0), (3, 0), (4, 0)], &[]), 1);
-    // Nobody would be left who has the state.
+    // Too few members with the state would remain.
     let too_few_remain =
         reconfig(&options(), membership(1, 1, &[(4, 0), (6, 0), (7, 0), (8, 0)], &[1, 2, 3]), 1);
     for batch in [&forged, &misfit, &of_another_group, &elsewhere, &skips, &too_few_remain] {
@@ -380,7 +385,7 @@ pub fn a_forged_or_repeated_amendment_changes_nothing() {
     go_over(&mut table, &rotated());
     let next = membership(2, 1, &[(1, 2), (2, 0), (3, 1), (4, 0)], &[]);
     go_over(&mut table, &next);
-    // What was true once is told again.
+    // A request that was once valid is replayed.
     reconfigure(&mut table, &rotated());
     table.pass_for(LONG, everybody);
     order(&mut table, 1, 2, &[0, 1, 2, 3]);
@@ -388,7 +393,7 @@ pub fn a_forged_or_repeated_amendment_changes_nothing() {
     assert!(table.replicas.iter().all(|replica| replica.machine.members.next().is_none()));
 }
 
-/// Of two at once the first that is ordered takes effect.
+/// Of two concurrent reconfigurations, the one that is ordered first takes effect.
 #[test]
 fn one_at_a_time() {
     let mut table = Table::of(4, &options());
@@ -402,7 +407,7 @@ fn one_at_a_time() {
     order(&mut table, 2, 1, &[0, 1, 2, 3]);
 }
 
-/// Everybody has come to the boundary and nobody beyond it when the power fails.
+/// The power fails when every replica has reached the boundary and none has passed it.
 #[test]
 fn a_crash_at_the_boundary() {
     for crashed in 1..16_u32 {
@@ -435,7 +440,8 @@ fn a_crash_at_the_boundary() {
     }
 }
 
-/// The first epoch's record has left the log by then, and the newest snapshot says who is next, not who is in the group.
+/// By then the first epoch's record has left the log, and the newest snapshot lists the next members instead
+/// of the current ones.
 #[test]
 pub fn a_crash_at_a_later_boundary_forgets_no_epoch() {
     let mut table = Table::of(4, &options());
@@ -466,8 +472,9 @@ pub fn a_crash_at_a_later_boundary_forgets_no_epoch() {
     nobody_is_blamed(&table);
 }
 
-/// The only one that stays, of three none of which may lie, crashes before the snapshot that newcomers begin with is whole. It has signed
-/// that state, so nobody asks it to again; without the snapshot the newcomers would never come in.
+/// In a group of three with `f = 0`, the only remaining member crashes before it has finished the snapshot
+/// that the new members start from. It has already signed that state, so no replica asks for it again. It
+/// must redo the snapshot by itself, or the new members could never join.
 #[test]
 pub fn a_crash_ends_the_snapshot_that_newcomers_begin_with() {
     let mut table = Table::of(3, &options());
@@ -483,9 +490,10 @@ pub fn a_crash_ends_the_snapshot_that_newcomers_begin_with() {
     nobody_is_blamed(&table);
 }
 
-/// Who has slept through several epochs follows their charters, each signed by members of the one before.
+/// A replica that has missed several epochs follows their certificates, each signed by members of the
+/// previous epoch.
 #[test]
-fn a_sleeper_follows_the_chain_of_charters() {
+fn a_lagging_replica_follows_the_chain_of_epoch_certificates() {
     let mut table = Table::of(4, &options());
     order(&mut table, 1, 1, &[0, 1, 2, 3]);
     let awake = |from: usize, to: usize| from != 3 && to != 3;
@@ -503,9 +511,9 @@ fn a_sleeper_follows_the_chain_of_charters() {
     nobody_is_blamed(&table);
 }
 
-/// A charter that no quorum of the epoch before has signed lets nobody in.
+/// An epoch certificate that no quorum of the previous epoch has signed admits no member.
 #[test]
-fn a_forged_charter_is_not_followed() {
+fn a_forged_epoch_certificate_is_not_followed() {
     let mut table = Table::of(4, &options());
     let vote = Vote { slot: Slot(16), digest: Digest([7; 32]) };
     let next = rotated();

@@ -1,4 +1,4 @@
-//! PBFT in the simulated world: the real core in the real shard, under the faults that a seed draws, and among liars.
+//! PBFT in the simulator: the real core in the real shard, under random faults and with Byzantine replicas.
 
 mod attacks;
 mod behind;
@@ -21,13 +21,13 @@ mod twins;
 use crate::setting;
 use quorate_sim::{Fault, Faults, Options, ProtocolName};
 
-/// Every fault of network and power; who lies is tried alone, and who comes and goes as well.
+/// Enables every network and power fault. Byzantine replicas and reconfigurations have their own tests.
 fn options(nodes: usize, events: u64) -> Options {
     let faults = Faults::ALL.without(Fault::Byzantine).without(Fault::Reconfigure);
     Options { protocol: ProtocolName::Pbft, nodes: Some(nodes), faults, ..Options::of(events) }
 }
 
-/// Runs many seeds from `first` on; says all that fail.
+/// Runs `seeds` seeds from `first` on, and reports all that fail. Returns the number of committed entries.
 fn sweep(first: u64, seeds: u64, of: impl Fn(u64) -> Options) -> u64 {
     let (mut bad, mut committed) = (Vec::new(), 0);
     for seed in first..first + setting("QUORATE_SEEDS", seeds) {
@@ -41,22 +41,22 @@ fn sweep(first: u64, seeds: u64, of: impl Fn(u64) -> Options) -> u64 {
 }
 
 #[test]
-fn random_faults_break_no_promise_of_any_size_of_group() {
+fn random_faults_violate_no_property_at_any_group_size() {
     let sizes = [4, 4, 4, 5, 6, 7, 1, 3];
-    // Others for every commit.
+    // The seeds differ for every commit.
     let committed = sweep(setting("QUORATE_SEED", 1), 24, |seed| {
         options(sizes[seed as usize % sizes.len()], setting("QUORATE_EVENTS", 6_000))
     });
     assert!(0 < committed);
 }
 
-/// Members are added, removed, replaced and given other keys, in groups that are otherwise calm and in groups with every fault, liars
-/// included.
+/// Members are added, removed, replaced and given new keys, both without other faults and with all faults,
+/// including Byzantine replicas.
 #[test]
-fn members_come_and_go_and_no_promise_is_broken() {
+fn reconfigurations_violate_no_property() {
     let calm = Faults::NONE.with(Fault::Reconfigure);
     let sizes = [None, Some(4), Some(4), Some(5), Some(7)];
-    // The same for every commit: sweeps look at fresh ones (scripts/sweep).
+    // The seeds are the same for every commit. `scripts/sweep` tries fresh ones.
     let committed = sweep(setting("QUORATE_PBFT_SEED", 1), 40, |seed| Options {
         protocol: ProtocolName::Pbft,
         nodes: sizes[seed as usize % sizes.len()],
@@ -67,9 +67,9 @@ fn members_come_and_go_and_no_promise_is_broken() {
 }
 
 #[test]
-fn liars_of_every_kind_break_no_promise() {
+fn attacks_of_every_kind_violate_no_property() {
     let faults = Faults::NONE.with(Fault::Byzantine);
-    // The same for every commit, as above.
+    // The seeds are the same for every commit, as above.
     let committed = sweep(setting("QUORATE_PBFT_SEED", 1), 40, |_| Options {
         protocol: ProtocolName::Pbft,
         faults,

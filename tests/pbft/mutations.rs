@@ -1,7 +1,8 @@
-//! Small-scope mutations, one at a time (ByzzFuzz: Winter and others, OOPSLA 2023): the letters of a liar's in a short story with a view
-//! change, each in turn with one field changed. No panic, no two values at a slot, nobody honest convicted, and the group goes on.
+//! Small-scope message mutations (ByzzFuzz: Winter and others, OOPSLA 2023). In a short scenario with a view
+//! change, each message of the attacker in turn has one field changed. Nothing may panic, no slot may get two
+//! values, no correct replica may be proven faulty, and the group must make progress.
 //!
-//! `QUORATE_MUTATIONS=N` tries every `N`th choice of a field and a change; 1 tries all of the small ones.
+//! `QUORATE_MUTATIONS=N` tries every `N`th choice of field and change. 1 tries all the small ones.
 
 use super::cases::{everybody, options};
 use super::setting;
@@ -11,22 +12,23 @@ use quorate_sim::host::keys;
 use quorate_sim::pbft_cluster::{Envelope, Table};
 use std::time::Duration;
 
-/// It leads the second view.
+/// The attacker, which leads the second view.
 const ATTACKER: NodeId = NodeId(2);
-/// The seats of the others.
+/// The indexes of the correct replicas.
 const HONEST: [usize; 3] = [0, 2, 3];
-/// Choices of what is changed in a letter: so many small numbers, and some that reach the ends of lists and high bits.
+/// A number selects the change to a message. The test tries this many small numbers, and a few large ones
+/// that reach the ends of lists and the high bits.
 const CHOICES: u64 = 96;
 const FAR_CHOICES: [u64; 4] = [1 << 33, 1 << 41, u64::MAX, 0x5555_5555_5555];
-/// Time passes at most so often until the last request is executed.
+/// The most time steps that the last request may take.
 const END_MAX: usize = 4_000;
 
 #[test]
-fn every_mutation_of_every_message_of_a_story_is_borne() {
+fn every_mutation_of_every_message_of_a_scenario_is_tolerated() {
     let step = setting("QUORATE_MUTATIONS", 2);
     let (mut messages, mut number, mut tried) = (u64::MAX, 0, 0);
     while number < messages {
-        // Other choices for each letter, so that all are met with.
+        // The choices differ from message to message, so that all are covered.
         let near = (0..CHOICES).filter(|choice| (choice + number).is_multiple_of(step));
         let far = FAR_CHOICES
             .into_iter()
@@ -41,7 +43,8 @@ fn every_mutation_of_every_message_of_a_story_is_borne() {
     assert!(60 < messages && messages < tried, "{tried} mutations of {messages} letters");
 }
 
-/// The story in which the liar's letter of this number is mutated. Gives back how many letters it wrote.
+/// Runs the scenario with the attacker's message `number` mutated. Returns how many messages the attacker
+/// sent.
 fn one_mutation(number: u64, choice: u64) -> u64 {
     let (mut table, keys, mut written) = (Table::of(4, &options()), keys(ATTACKER, 4), 0);
     let mut read = |_: usize, mut envelope: Envelope| {
@@ -77,7 +80,8 @@ fn one_mutation(number: u64, choice: u64) -> u64 {
     written
 }
 
-/// A request is asked for, and ordered but in the third chapter: there the first primary is cut off, so that the liar leads.
+/// Submits one request and lets the group order it. For the third request the first primary is cut off, so
+/// that the attacker takes over.
 fn chapter(table: &mut Table, sequence: u64, read: &mut impl FnMut(usize, Envelope) -> Option<Envelope>) {
     let is_cut = sequence == 3;
     let may = |from: usize, to: usize| !is_cut || (from != 0 && to != 0);

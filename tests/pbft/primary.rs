@@ -1,4 +1,5 @@
-//! Primaries that do their work badly without ever saying anything false: each is replaced, and everybody's clients are served.
+//! Primaries that are silent, slow or unfair without ever sending a false message. Each must be replaced, and
+//! the clients of every node must be served.
 
 use quorate_core::base::{Body, Instant, NodeId, NodeSet, Prng};
 use quorate_core::crypto::Signature;
@@ -12,17 +13,17 @@ use std::time::Duration;
 
 /// The primary of the first view.
 const PRIMARY: NodeId = NodeId(1);
-/// Whose batches an unfair one does not order.
+/// The node whose batches an unfair primary does not order.
 const VICTIM: NodeId = NodeId(3);
 
-/// What becomes of a message from one to another, in a group with this time-out.
+/// Decides the fate of a message, given the group's request timeout, the sender and the receiver.
 type Manner = fn(Duration, NodeId, NodeId, &Message) -> MessageFate;
 
-/// The world, with one primary of that manner in it.
+/// An adversary that makes the first primary misbehave in this manner.
 struct Behind {
     manner: Manner,
     request_timeout: Duration,
-    /// Words of complaint.
+    /// The number of complaints sent.
     complaints: Rc<Cell<u64>>,
 }
 
@@ -35,7 +36,7 @@ impl Adversary for Behind {
     }
 }
 
-/// What a run of four nodes came to before anything was healed, and how many complaints were heard.
+/// Runs four nodes. Returns the outcome before the faults ended, and the number of complaints.
 fn behind(seed: u64, manner: Manner) -> (Outcome, u64) {
     let (protocol, nodes, faults) = (ProtocolName::Pbft, Some(4), Faults::NONE);
     let options = Options { protocol, nodes, faults, ..Options::of(40_000) };
@@ -54,7 +55,7 @@ fn is_assignment(from: NodeId, message: &Message) -> bool {
     from == PRIMARY && matches!(message, Message::Pbft(pbft::Message::PrePrepare { .. }))
 }
 
-/// Worlds in which a primary that does its work keeps its view and hears no complaint.
+/// Seeds with which a correct primary keeps its view and gets no complaint.
 fn steady() -> &'static [u64] {
     static SEEDS: OnceLock<Vec<u64>> = OnceLock::new();
     let is_steady = |seed: &u64| {
@@ -64,14 +65,14 @@ fn steady() -> &'static [u64] {
     SEEDS.get_or_init(|| (1..60).filter(is_steady).take(4).collect())
 }
 
-/// How many runs heard complaints.
+/// Asserts that such a primary is replaced in every run. Returns the number of runs with complaints.
 fn each_is_replaced(manner: Manner) -> usize {
     assert_eq!(steady().len(), 4, "few worlds are so: {:?}", steady());
     let mut complained = 0;
     for &seed in steady() {
         let (outcome, complaints) = behind(seed, manner);
         assert!(0 < outcome.term, "seed {seed}: the primary stays: {complaints} {outcome:?}");
-        // Each of the others is, also who was not as long as that primary led.
+        // Every other node is served, including any that was starved under the first primary.
         let left_out: Vec<NodeId> =
             (2..=4).map(NodeId).filter(|node| !outcome.served.contains(*node)).collect();
         assert_eq!(left_out, [], "seed {seed}: {outcome:?}");
@@ -88,7 +89,7 @@ fn silent_primary() {
     });
 }
 
-/// It delays everything to below the time-out, so that only its pace can be held against it.
+/// Its delays stay below the timeout, so only its pace can give it away.
 #[test]
 fn slow_primary() {
     let complained =
@@ -108,7 +109,7 @@ fn is_victims(to: NodeId, message: &Message) -> bool {
     to == PRIMARY && batch.is_some_and(|batch| batch.origin.node == VICTIM)
 }
 
-/// It is quick with everybody but one.
+/// It serves every node quickly except one.
 #[test]
 fn unfair_primary() {
     each_is_replaced(|_, _, to, message| match is_victims(to, message) {
@@ -117,7 +118,7 @@ fn unfair_primary() {
     });
 }
 
-/// It orders what one of them wants just before that one loses patience.
+/// The primary orders one node's requests just before that node would time out.
 const LATE_FOR_ONE: Manner = |request_timeout, _, to, message| match is_victims(to, message) {
     true => MessageFate::Hold(request_timeout * 7 / 8),
     false => MessageFate::Pass,
@@ -128,7 +129,7 @@ fn a_primary_that_is_late_for_one_alone() {
     each_is_replaced(LATE_FOR_ONE);
 }
 
-/// Whoever hears of many waits finds most of them short.
+/// Most of the waits that a busy replica observes are short, which could hide the long ones.
 #[test]
 fn a_primary_that_is_late_for_one_alone_while_others_ask_for_much() {
     for seed in [83, 257, 339, 352] {
@@ -146,7 +147,8 @@ fn a_primary_that_is_late_for_one_alone_while_others_ask_for_much() {
     }
 }
 
-/// It orders everything as it should, and signs nothing that could ever be held against it, or signs well.
+/// A primary that orders everything correctly. If `badly` is set, its signatures are garbage, so they could
+/// never serve as proof against it.
 struct Signs {
     badly: bool,
 }
@@ -163,7 +165,7 @@ impl Adversary for Signs {
             {
                 *signature = garbage;
             }
-            // What was not signed with the pre-prepare is signed later.
+            // Proposals that were not signed with their pre-prepare are signed in this later message.
             Message::Pbft(pbft::Message::Shown { proposals }) if self.badly => {
                 let signed = pbft::SignedProposals::decode(proposals.bytes()).expect("it is the core's");
                 *proposals = Body::new(pbft::SignedProposals { signature: garbage, ..signed }.encode());
@@ -177,7 +179,7 @@ impl Adversary for Signs {
     }
 }
 
-/// In worlds in which the same primary keeps its view for as long as it signs well.
+/// Uses seeds with which the same primary keeps its view when its signatures are valid.
 #[test]
 pub fn a_primary_that_signs_garbage_loses_its_view_although_it_orders_everything() {
     let (protocol, nodes, faults) = (ProtocolName::Pbft, Some(4), Faults::NONE);
@@ -198,19 +200,19 @@ pub fn a_primary_that_signs_garbage_loses_its_view_although_it_orders_everything
     }
 }
 
-/// How long another process has the primary's core, from which message on, and again after how long: more often, and it would be a slow
-/// primary.
+/// The length of the primary's pause, the number of the message at which the first pause begins, and the
+/// interval between pauses. With more frequent pauses it would count as a slow primary.
 const PAUSE: Duration = Duration::from_millis(100);
 const PAUSED_AT: u64 = 4_000;
 const PAUSED_EVERY: Duration = Duration::from_secs(5);
 
-/// The primary stands still now and then: what it says and what it would hear comes when it goes on.
+/// Pauses the primary now and then. Its incoming and outgoing messages are delivered when it resumes.
 struct StandsStill {
     pause: Duration,
-    /// Messages so far, and when the first pause began.
+    /// The number of messages so far, and the time at which the first pause began.
     met: u64,
     paused_at: Option<Instant>,
-    /// How often somebody wished for another view, or complained of this one, and how many messages came late.
+    /// The number of view-changes and complaints, and the number of delayed messages.
     seen: Rc<Cell<(u64, u64)>>,
 }
 
@@ -237,9 +239,10 @@ impl Adversary for StandsStill {
     }
 }
 
-/// With the time-outs of a node as it is delivered and the widest window that is drawn, for in a narrow one a few requests that come before
-/// others look unfair; and in worlds in which nothing else is slow: disks of some seeds take a tenth of a second a write, several of which
-/// a request waits for, so that with a pause on top it may well wait for longer than the time-out.
+/// Uses the default timeouts, and the widest window that the simulator draws, because in a narrow window a
+/// few reordered requests look unfair. It also uses only seeds in which nothing else is slow. With some seeds
+/// a disk write takes 100 ms and a request waits for several, so a pause on top could rightly exceed the
+/// timeout.
 #[test]
 fn full_tier_a_primary_that_loses_its_core_for_a_tenth_of_a_second_keeps_its_view() {
     let (protocol, nodes, faults) = (ProtocolName::Pbft, Some(4), Faults::NONE);

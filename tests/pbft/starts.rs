@@ -1,6 +1,10 @@
-//! Where a view begins when a liar contradicts what prepared: its view-change and two others decide nothing above the old checkpoint, so
-//! the view begins above one that a single correct replica has come to, and the liar vouches for. The others must not forget what they know
-//! of the slots below, for with a fourth view-change it brings them there.
+//! Scenarios of the checkpoint from which a new view starts, when a Byzantine replica contradicts what
+//! prepared.
+//!
+//! The attacker's view-change and two others decide nothing above the old checkpoint. So the view starts from
+//! a newer checkpoint, which only one correct replica has reached and the attacker confirms. The other
+//! replicas must not forget the slots below it, because that knowledge, together with a fourth view-change,
+//! lets them reach it.
 
 use super::cases::{everybody, options};
 use quorate_consensus::pbft::new_view::choose;
@@ -13,7 +17,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 const ATTACKER: NodeId = NodeId(2);
-/// The only correct replica that has executed the four slots up to the first checkpoint. Seats 2 and 3 have prepared them.
+/// The only correct replica that has executed the four slots up to the first checkpoint. Replicas 2 and 3
+/// have only prepared them.
 const AHEAD: usize = 0;
 const BEHIND: [usize; 2] = [2, 3];
 
@@ -21,18 +26,20 @@ fn without_attacker(from: usize, to: usize) -> bool {
     from != 1 && to != 1
 }
 
-/// Of what is decided, and of what others have executed, the two hear nothing.
+/// Drops the messages that would tell the two lagging replicas what is decided, or what the others have
+/// executed.
 fn kept_from(envelope: Envelope) -> Option<Envelope> {
     let tells = match &envelope.message {
         Message::Commit { .. } | Message::Decided { .. } => envelope.from != ATTACKER,
-        // That it waits in vain each of the two may tell the other.
+        // The two may still send each other their complaints.
         Message::Status(_) => envelope.from == NodeId(1),
         _ => false,
     };
     (!tells || envelope.to.0 <= 2).then_some(envelope)
 }
 
-/// Everybody has left the first view. Gives back the view-changes for the second, the liar's own among them.
+/// Runs until every replica has left the first view. Returns the group and the view-changes for the second
+/// view, including the attacker's.
 fn ahead_alone() -> (Table, BTreeMap<NodeId, Change>) {
     let mut table = Table::of(4, &options());
     for sequence in 1..=4 {
@@ -60,7 +67,8 @@ fn is_commit(envelope: &Envelope) -> bool {
     matches!(envelope.message, Message::Commit { .. }) && 2 < envelope.to.0
 }
 
-/// The liar has come to the same checkpoint, as it says, and prepared other values on the way.
+/// Forges a view-change in which the attacker claims to have reached the same checkpoint, and to have
+/// prepared other values below it.
 fn forge(honest: &Change, view: View) -> Message {
     let other = |vote: Vote| Vote { digest: Digest([9; 32]), ..vote };
     let mut change = Change { node: ATTACKER, view, ..honest.clone() };
@@ -70,8 +78,8 @@ fn forge(honest: &Change, view: View) -> Message {
     sign(&keys(ATTACKER, 4), Message::ViewChange(change))
 }
 
-/// The liar leads the second view and begins it above the checkpoint.
-fn led_astray() -> (Table, Change) {
+/// The attacker leads the second view, and starts it from the newer checkpoint.
+fn with_misleading_new_view() -> (Table, Change) {
     let (mut table, changes) = ahead_alone();
     let (view, ahead) = (View(1), changes[&NodeId(1)].clone());
     let Message::ViewChange(forged) = forge(&ahead, view) else { unreachable!("it is one") };
@@ -95,32 +103,33 @@ fn all_are_equal(table: &Table) {
     table.agree([0, 2, 3]);
 }
 
-/// TOCS 2002, 4.3: only what a quorum has come to is stable, and what lies above it is told in view-changes.
+/// TOCS 2002, 4.3: a checkpoint is stable only once a quorum has reached it, and view-changes report
+/// everything above the stable checkpoint.
 #[test]
 pub fn what_a_view_begins_above_is_not_stable_for_that() {
-    let (mut table, _) = led_astray();
+    let (mut table, _) = with_misleading_new_view();
     assert!([0, 2, 3].iter().all(|at| table.replicas[*at].core.stable().slot == Slot(0)));
     table.pass_for(Duration::from_secs(10), without_attacker);
     all_are_equal(&table);
 }
 
-/// The same after all of them have lost power in that view.
+/// Like the previous test, after all correct replicas have lost power in that view.
 #[test]
 fn a_restart_in_such_a_view_forgets_nothing_either() {
-    let (mut table, _) = led_astray();
+    let (mut table, _) = with_misleading_new_view();
     let now = table.now;
     [0, 2, 3].iter().for_each(|at| table.replicas[*at].restart(now));
     table.pass_for(Duration::from_secs(10), without_attacker);
     all_are_equal(&table);
 }
 
-/// The liar says that it has come as far as the one that is ahead, so that two replicas could tell the others, and tells nothing. Nobody
-/// waits for a request.
+/// The attacker claims to have executed as much as the replica that is ahead. Two replicas could then supply
+/// the missing values, but the attacker sends none. No request is pending, so no request timer runs.
 #[test]
-fn whom_nobody_tells_what_two_say_they_have_executed_leaves_the_view() {
-    let (mut table, _) = led_astray();
+fn a_replica_that_cannot_fetch_what_two_claim_to_have_executed_leaves_the_view() {
+    let (mut table, _) = with_misleading_new_view();
     let now = table.now;
-    // What clients wanted is forgotten with this life.
+    // The restart makes them forget the pending requests.
     [0, 2, 3].iter().for_each(|at| table.replicas[*at].restart(now));
     let end = table.now.after(Duration::from_secs(20));
     while table.now < end {
@@ -135,10 +144,11 @@ fn whom_nobody_tells_what_two_say_they_have_executed_leaves_the_view() {
     all_are_equal(&table);
 }
 
-/// The liar's view-change is there first, again and again: the primary waits a little for that of the fourth.
+/// The attacker's view-change always arrives first, so the primary must wait briefly for that of the fourth
+/// replica.
 #[test]
 fn a_primary_waits_for_the_view_change_that_allows_an_older_start() {
-    let (mut table, ahead) = led_astray();
+    let (mut table, ahead) = with_misleading_new_view();
     let mut forged_view = View(1);
     let end = table.now.after(Duration::from_secs(10));
     while table.now < end {
@@ -149,7 +159,7 @@ fn a_primary_waits_for_the_view_change_that_allows_an_older_start() {
             [0, 2, 3].iter().for_each(|at| table.replicas[*at].hear(now, ATTACKER, forge(&ahead, view)));
         }
         table.pass();
-        // The fourth is late.
+        // The fourth replica's view-change is late.
         let late = |_: usize, envelope: Envelope| {
             let is_change = matches!(envelope.message, Message::ViewChange(_));
             (!is_change || envelope.from != NodeId(4)).then_some(envelope)

@@ -1,11 +1,12 @@
-//! A fixed sample of stories of twins; `scripts/sweep` runs them by the hundred thousand. `QUORATE_TWINS` says how many.
+//! A fixed sample of Twins scenarios, in which two replicas share one identity to act as a Byzantine node.
+//! `QUORATE_TWINS` sets their number, and `scripts/sweep` runs hundreds of thousands.
 
 use super::setting;
 use quorate_core::base::NodeSet;
 use quorate_sim::twins::{NODES, Scenario};
 use quorate_sim::violation;
 
-/// Numbers in a row begin alike; these do not.
+/// Spreads the scenario numbers, because consecutive numbers give scenarios that begin alike.
 fn far(number: u64) -> u64 {
     number * 999_999_937
 }

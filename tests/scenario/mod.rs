@@ -1,10 +1,10 @@
-//! Stories of clusters, each its own transcript. `QUORATE_REWRITE=1` writes what happens now: read the difference before you
-//! believe it.
+//! Scripted cluster scenarios. Each file holds both the script and its expected transcript.
+//! `QUORATE_REWRITE=1` replaces the transcripts with the current output, so review the diff afterwards.
 
 use quorate_sim::Script;
 use std::path::{Path, PathBuf};
 
-/// Plays a scenario; panics unless everything happens as its text says.
+/// Runs a scenario, and panics unless the output matches its file.
 pub fn play(name: &str) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scenario");
     let path: PathBuf = folder.join(name).with_extension("txt");

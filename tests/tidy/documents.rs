@@ -1,4 +1,4 @@
-//! Documents say what is so: commands, settings, files and words that they name exist.
+//! Checks that the commands, settings, files and terms that the documents mention exist.
 
 use super::source::{File, root};
 use super::{hold, tells_apart, tree};
@@ -10,13 +10,14 @@ fn is_document(file: &File) -> bool {
     file.path.ends_with(".md") || file.path.starts_with("scripts/") || file.path.starts_with("tuning/")
 }
 
-/// Words and marks that may follow `quorate` where no command is meant.
+/// The names of the subcommands of `quorate`, including `help`.
 fn subcommands() -> BTreeSet<String> {
     let command = quorate_cli::Cli::command();
     command.get_subcommands().map(|c| c.get_name().to_owned()).chain(["help".into()]).collect()
 }
 
-/// Code in a document: what stands between backticks, and lines of blocks. Text of scripts is all code.
+/// The code in a file: inline code and fenced blocks in Markdown, and every line that is not a comment in a
+/// script.
 fn code_of(file: &File) -> Vec<&str> {
     if !file.path.ends_with(".md") {
         return file.text.lines().filter(|line| !line.trim_start().starts_with('#')).collect();
@@ -89,7 +90,7 @@ fn settings_exist(file: &File) -> Vec<String> {
         for word in code.split(|c: char| !(c.is_ascii_lowercase() || c.is_ascii_digit() || "._".contains(c)))
         {
             let Some((section, key)) = word.split_once('.') else { continue };
-            // A word like `raft.rs` is a file; `election.rs` is no section.
+            // `raft.rs` looks like a setting of the section `raft`, but is a file name.
             let is_file = ["rs", "toml", "md", "txt", "key", "token", "json", "html", "log"].contains(&key);
             if sections.contains(section)
                 && !key.is_empty()
@@ -151,7 +152,7 @@ fn documented_files_exist() {
     hold(files_exist);
 }
 
-/// The words that a glossary explains: the first cells of its tables.
+/// The terms that a glossary defines, which are the first cells of its table rows.
 fn terms(text: &str) -> Vec<String> {
     let rows = text.lines().filter_map(|line| line.strip_prefix("| "));
     let cells = rows.filter_map(|row| row.split(" |").next()).filter(|cell| !["word", "---"].contains(cell));
@@ -162,7 +163,7 @@ fn terms(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// Terms of `glossary` that nobody says, whatever the ending.
+/// The terms of `glossary` that do not occur in `elsewhere`, even as part of a longer word.
 fn unused(glossary: &str, elsewhere: &str) -> Vec<String> {
     terms(glossary).into_iter().filter(|term| !elsewhere.contains(term.as_str())).collect()
 }
@@ -187,7 +188,8 @@ fn every_word_of_the_glossary_is_used_and_has_one_meaning() {
     assert_eq!(twice, Vec::<&str>::new(), "words with two rows");
 }
 
-/// What a node shows at `/metrics`. Native clients have no service plane, and nobody is alerted by a node that counts its own lies.
+/// Covers the metrics that a node exports at `/metrics`. It leaves out native clients, which have no admin
+/// endpoint, and an attacker's count of its own faulty actions.
 #[test]
 fn the_page_of_metrics_lists_every_metric() {
     let page = std::fs::read_to_string(root().join("docs/reference/metrics.md")).unwrap();

@@ -1,5 +1,6 @@
-//! The house rules (`docs/internals/architecture.md`), held by reading the tree. Each rule is a function from one file to what is wrong with it,
-//! and comes with a piece of bad code that it must find: a rule that cannot fail holds nothing.
+//! Checks the project's coding rules (`docs/internals/architecture.md`) by reading the source tree. Each rule
+//! is a function from one file to its violations. Each also has a sample of bad code that it must flag, which
+//! shows that the rule can fail.
 
 mod documents;
 mod hazards;
@@ -16,16 +17,16 @@ mod unreached;
 
 use source::{File, tree};
 
-/// One rule.
+/// Returns the violations in one file.
 type Rule = fn(&File) -> Vec<String>;
 
-/// Holds `rule` over the whole tree.
+/// Asserts that no file in the tree violates `rule`.
 fn hold(rule: Rule) {
     let wrong: Vec<String> = tree().iter().flat_map(rule).collect();
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// `rule` finds something wrong with `bad`, and nothing with `good`, were they in the file `path`.
+/// Asserts that `rule` flags `bad` and accepts `good`, as the content of the file `path`.
 fn tells_apart(rule: Rule, path: &str, bad: &str, good: &str) {
     assert!(!rule(&File::new(path, bad)).is_empty(), "{path} passes with `{bad}`");
     assert_eq!(rule(&File::new(path, good)), Vec::<String>::new(), "{path} with `{good}`");

@@ -1,13 +1,13 @@
-//! Which room may name what.
+//! Rules on which paths each module may use.
 
 use super::source::File;
 use super::{hold, tells_apart};
 
-/// Rooms that are told everything: no clock, no file, no thread.
+/// Modules without I/O. They get everything as input, and use no clock, file or thread.
 const PURE: &[&str] = &["consensus", "catalog", "machine", "crypto", "wire", "resp", "store"];
-/// Rooms that meet only in `node`, through values of `wire::hop`.
+/// Modules that must not use each other. Only `node` connects them, through the types of `wire::hop`.
 const ROLES: &[&str] = &["front", "auth", "net", "log", "store", "replica"];
-/// Rooms that may read clocks and wait: they meet the kernel, or are no part of the data plane.
+/// Modules that may read clocks and wait, because they talk to the kernel or are not part of the data plane.
 const CLOCKS: &[&str] = &["io", "http", "bench", "import", "cli", "node"];
 
 /// Whether `name` is `path` or lies inside it.
@@ -15,19 +15,19 @@ fn within(name: &str, path: &str) -> bool {
     name.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with("::"))
 }
 
-/// Complaints about each name of `file` that `forbidden` says no to.
+/// One violation for each path in `file` that is `forbidden`.
 fn names(file: &File, forbidden: impl Fn(&str) -> bool, why: &str) -> Vec<String> {
     let bad = file.names().into_iter().filter(|name| forbidden(name));
     bad.map(|name| format!("{}: names {name}; {why}", file.path)).collect()
 }
 
-fn pure_rooms_are_told_everything(file: &File) -> Vec<String> {
+fn pure_modules_do_no_io(file: &File) -> Vec<String> {
     if !file.module().is_some_and(|module| PURE.contains(&module)) {
         return Vec::new();
     }
     let forbidden = |name: &str| {
         let outside = ["time", "net", "fs", "thread", "env", "process", "sync"].map(|m| format!("std::{m}"));
-        // A span is a number, and memory that is shared and never changed is a value.
+        // A `Duration` is only a number, and immutable data in an `Arc` is a plain value.
         let is_value = within(name, "std::time::Duration") || within(name, "std::sync::Arc");
         (outside.iter().any(|m| within(name, m)) && !is_value)
             || within(name, "crate::io")
@@ -43,33 +43,23 @@ fn pure_rooms_are_told_everything(file: &File) -> Vec<String> {
 }
 
 #[test]
-fn rule_1_pure_rooms_name_no_clock_file_thread_or_log_line() {
+fn rule_1_pure_modules_name_no_clock_file_thread_or_log_line() {
     tells_apart(
-        pure_rooms_are_told_everything,
+        pure_modules_do_no_io,
         "src/core/wire/x.rs",
         "use std::time::{Duration, Instant};",
         "use std::time::{Duration};",
     );
+    tells_apart(pure_modules_do_no_io, "src/consensus/x.rs", "use std::{fs, fmt};", "use std::{fmt};");
     tells_apart(
-        pure_rooms_are_told_everything,
-        "src/consensus/x.rs",
-        "use std::{fs, fmt};",
-        "use std::{fmt};",
-    );
-    tells_apart(
-        pure_rooms_are_told_everything,
+        pure_modules_do_no_io,
         "src/store/x.rs",
         "use std::sync::{Arc, Mutex};",
         "use std::sync::Arc;",
     );
-    tells_apart(pure_rooms_are_told_everything, "src/resp/x.rs", "fn f() { println!() }", "fn f() {}");
-    tells_apart(
-        pure_rooms_are_told_everything,
-        "src/store/x.rs",
-        "use quorate_runtime::io::Driver;",
-        "// crate::io",
-    );
-    hold(pure_rooms_are_told_everything);
+    tells_apart(pure_modules_do_no_io, "src/resp/x.rs", "fn f() { println!() }", "fn f() {}");
+    tells_apart(pure_modules_do_no_io, "src/store/x.rs", "use quorate_runtime::io::Driver;", "// crate::io");
+    hold(pure_modules_do_no_io);
 }
 
 fn no_random_order(file: &File) -> Vec<String> {
@@ -210,7 +200,7 @@ fn control_code_reaches_the_outside_only_through_its_environment() {
     hold(simulated_code_uses_the_environment);
 }
 
-fn unsafe_has_its_rooms(file: &File) -> Vec<String> {
+fn unsafe_stays_in_its_modules(file: &File) -> Vec<String> {
     let allowed = ["src/core/base/ring.rs", "src/runtime/io/", "src/lua/"];
     if allowed.iter().any(|path| file.path.starts_with(path)) || !file.path.starts_with("src/") {
         return Vec::new();
@@ -222,10 +212,10 @@ fn unsafe_has_its_rooms(file: &File) -> Vec<String> {
 #[test]
 fn rule_8_unsafe_stays_in_three_places() {
     tells_apart(
-        unsafe_has_its_rooms,
+        unsafe_stays_in_its_modules,
         "src/core/wire/x.rs",
         "fn f() { unsafe { g() } }",
         "fn f() { g(\"unsafe {\") }",
     );
-    hold(unsafe_has_its_rooms);
+    hold(unsafe_stays_in_its_modules);
 }

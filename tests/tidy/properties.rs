@@ -1,17 +1,19 @@
-//! A checker that cannot fail holds nothing: of each property of the simulator it is shown that its checker tells when it does not hold,
-//! by a canary (`tests/canaries/table.rs`) or by a test beside it that hands it a history that breaks the property (`violates`).
+//! Checks that each of the simulator's property checkers is shown to fail when its property is violated. The
+//! evidence is a canary (`tests/canaries/table.rs`), or a unit test that gives the checker a violating
+//! history (`violates`).
 
 use super::source::{File, root, tree};
 use super::{hold, tells_apart};
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
 
-/// The properties that are shown to be told.
+/// The properties whose checkers are shown to fail.
 fn shown() -> &'static BTreeSet<String> {
     static SHOWN: OnceLock<BTreeSet<String>> = OnceLock::new();
     SHOWN.get_or_init(|| {
         let canaries = std::fs::read_to_string(root().join("tests/canaries/table.rs")).unwrap();
-        // Every string of the table: those of properties are among them, of several with " or " between them.
+        // Takes every string in the table. Property names are among them, and one string may join several
+        // with " or ".
         let strings = canaries.split('"').skip(1).step_by(2).flat_map(|text| text.split(" or "));
         let mut shown: BTreeSet<String> = strings.map(str::to_owned).collect();
         for file in tree().iter().filter(|file| file.path.starts_with("src/sim/")) {
@@ -26,7 +28,8 @@ fn shown() -> &'static BTreeSet<String> {
     })
 }
 
-/// What stands first in the parentheses of every `hold!` and `fail` of the code: a constant's name, or nothing where it is a text.
+/// The first argument of every `hold!` and `fail` in the code: the name of a constant, or an empty string for
+/// a literal.
 fn names_of(code: &str) -> Vec<String> {
     let dense: String = code.split_whitespace().collect::<Vec<_>>().join(" ");
     let is_word = |c: char| c.is_alphanumeric() || c == '_';
@@ -43,7 +46,7 @@ fn names_of(code: &str) -> Vec<String> {
     names
 }
 
-fn every_property_is_shown_to_be_told(file: &File) -> Vec<String> {
+fn every_property_has_a_failing_example(file: &File) -> Vec<String> {
     if !file.path.starts_with("src/sim/") || file.path == "src/sim/violation.rs" {
         return Vec::new();
     }
@@ -66,16 +69,16 @@ fn every_checker_is_shown_to_fail() {
     let (known, unknown) = ("const P: &str = \"one-vote\";", "const P: &str = \"no such property\";");
     let look = "fn f() { hold!(\n P, is(), \"\") }";
     tells_apart(
-        every_property_is_shown_to_be_told,
+        every_property_has_a_failing_example,
         "src/sim/x.rs",
         &format!("{unknown} {look}"),
         &format!("{known} {look}"),
     );
     tells_apart(
-        every_property_is_shown_to_be_told,
+        every_property_has_a_failing_example,
         "src/sim/x.rs",
         "fn f() { fail(\"one-vote\", format_args!(\"\")) }",
         &format!("{known} fn f() {{ fail(P, format_args!(\"\")) }}"),
     );
-    hold(every_property_is_shown_to_be_told);
+    hold(every_property_has_a_failing_example);
 }

@@ -1,16 +1,13 @@
-//! How long things may be, and what no file may contain.
+//! Limits on the length of files and functions, and text that no file may contain.
 
 use super::source::{File, block_end};
 use super::{hold, tells_apart};
 
-/// Lines of a file.
 const FILE_LINES_MAX: usize = 1000;
-/// Lines of a function.
 const FUNCTION_LINES_MAX: usize = 70;
-/// Functions that are longer, with their lines. The list only shrinks: who shortens one lowers or removes its row.
-const LONGER: &[(&str, &str, usize)] = &[
-    // The list of all rings of a node, in the order of the picture: shorter pieces would hide what is connected to what.
-];
+/// Functions that exceed the limit, with their lengths. The list may only shrink: after shortening a
+/// function, lower or remove its row.
+const LONGER: &[(&str, &str, usize)] = &[];
 
 fn files_are_about_one_thing(file: &File) -> Vec<String> {
     let lines = file.text.lines().count();
@@ -26,7 +23,7 @@ fn files_stay_below_a_thousand_lines() {
     hold(files_are_about_one_thing);
 }
 
-/// Name and lines of every function of the code, without its unit tests.
+/// The name and the length in lines of every function outside unit tests.
 fn functions(file: &File) -> Vec<(String, usize)> {
     let mut found = Vec::new();
     for (at, _) in file.code.match_indices("fn ") {
@@ -78,7 +75,7 @@ fn the_list_of_longer_functions_only_shrinks() {
     }
 }
 
-/// This room quotes what it forbids.
+/// The tidy tests are exempt, because they quote the text that they forbid.
 fn is_quoting(file: &File) -> bool {
     file.path.starts_with("tests/tidy/")
 }
@@ -114,7 +111,7 @@ fn no_path_of_one_machine_is_named() {
     hold(no_machine_is_named);
 }
 
-fn rooms_say_what_they_are(file: &File) -> Vec<String> {
+fn files_have_headers(file: &File) -> Vec<String> {
     match file.path.ends_with(".rs") && !file.text.starts_with("//! ") {
         true => vec![format!("{}: begins without saying what it is (`//! ..`)", file.path)],
         false => Vec::new(),
@@ -123,6 +120,6 @@ fn rooms_say_what_they_are(file: &File) -> Vec<String> {
 
 #[test]
 fn every_file_begins_with_what_it_is() {
-    tells_apart(rooms_say_what_they_are, "src/x/y.rs", "fn f() {}", "//! F.\nfn f() {}");
-    hold(rooms_say_what_they_are);
+    tells_apart(files_have_headers, "src/x/y.rs", "fn f() {}", "//! F.\nfn f() {}");
+    hold(files_have_headers);
 }

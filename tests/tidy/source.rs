@@ -1,4 +1,5 @@
-//! What the rules look at: files without comments, strings and tests, and the paths that they name.
+//! The input of the rules: source files without comments, strings and tests, and the Rust paths that they
+//! use.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -19,9 +20,9 @@ fn module_of_crate(package: &str) -> &str {
 /// A file of the tree.
 #[derive(Clone)]
 pub struct File {
-    /// From the root, with `/`.
+    /// The path from the repository's root, with `/` as the separator.
     pub path: String,
-    /// As written.
+    /// The unmodified content.
     pub text: String,
     /// Without comments, contents of strings, and unit tests. Lines keep their numbers.
     pub code: String,
@@ -71,7 +72,7 @@ impl File {
                 let tail = &self.code[at..];
                 let end =
                     tail.find(|c: char| !(c.is_alphanumeric() || c == '_' || c == ':')).unwrap_or(tail.len());
-                // A tree in braces was taken apart above.
+                // A use tree in braces was already expanded above.
                 if !tail[end..].starts_with('{') {
                     names.push(tail[..end].trim_end_matches(':').to_owned());
                 }
@@ -79,17 +80,17 @@ impl File {
         }
         names
     }
-    /// The same, with the paths into the workspace flattened.
+    /// Like `paths`, with the paths into the workspace flattened.
     pub fn names(&self) -> Vec<String> {
         self.paths().into_iter().map(|name| self.flattened(name)).collect()
     }
-    /// The first line of the code with `what` in it.
+    /// The number of the first line of code that contains `what`.
     pub fn line_of(&self, what: &str) -> Option<usize> {
         self.code.lines().position(|line| line.contains(what)).map(|place| place + 1)
     }
 }
 
-/// Adds what a use tree names.
+/// Adds the paths of a use tree to `names`.
 fn expand(prefix: &str, tree: &str, names: &mut Vec<String>) {
     let tree = tree.trim();
     let Some(open) = tree.find('{') else {
@@ -116,7 +117,7 @@ fn expand(prefix: &str, tree: &str, names: &mut Vec<String>) {
     }
 }
 
-/// Spaces for comments and for what stands in strings and character literals.
+/// Replaces comments, and the contents of strings and character literals, with spaces.
 fn blank(text: &str) -> String {
     let letters: Vec<char> = text.chars().collect();
     let mut out = String::with_capacity(text.len());
@@ -134,7 +135,7 @@ fn blank(text: &str) -> String {
     out
 }
 
-/// Where the comment, string or character literal that begins at `at` ends; `at` when none does.
+/// The end of the comment, string or character literal that begins at `at`, or `at` if none begins there.
 fn skipped(letters: &[char], at: usize) -> usize {
     let next = |place: usize| letters.get(place).copied().unwrap_or('\0');
     let line = |from: usize| (from..letters.len()).find(|i| letters[*i] == '\n').unwrap_or(letters.len());
@@ -164,7 +165,7 @@ fn skipped(letters: &[char], at: usize) -> usize {
     }
 }
 
-/// Behind the next `quote` that no backslash escapes.
+/// The position after the next unescaped `quote`.
 fn closed(letters: &[char], mut at: usize, quote: char) -> usize {
     while at < letters.len() && letters[at] != quote {
         at += if letters[at] == '\\' { 2 } else { 1 };
@@ -185,7 +186,7 @@ fn without_tests(code: &str) -> String {
     out
 }
 
-/// Behind the brace that closes the one at `open`.
+/// The position after the brace that closes the one at `open`.
 pub fn block_end(text: &str, open: usize) -> usize {
     let mut depth = 0;
     for (at, letter) in text[open..].char_indices() {
@@ -199,12 +200,12 @@ pub fn block_end(text: &str, open: usize) -> usize {
     text.len()
 }
 
-/// The repository.
+/// The root of the repository.
 pub fn root() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// All files that people wrote.
+/// All files of the repository that are not generated.
 pub fn tree() -> Vec<File> {
     static TREE: OnceLock<Vec<File>> = OnceLock::new();
     TREE.get_or_init(read_tree).clone()

@@ -45,9 +45,9 @@ pub(super) enum Tool {
 
 /// A result that is ready to print.
 pub struct Summary {
-    /// The form for people.
+    /// The text form.
     pub text: String,
-    /// The form for programs.
+    /// The JSON form.
     pub json: Value,
     /// The targets that were missed, if any were.
     pub missed: Option<String>,

@@ -12,8 +12,8 @@ use quorate_runtime::http::token::{Token, TokenError};
 use quorate_runtime::tls::Trust;
 use std::path::{Path, PathBuf};
 
-/// What works only with one generator.
-const ALONE: [&str; 5] = ["verify", "native", "kill_leader_at", "schedule", "check"];
+/// The flags that work only with one generator.
+const SINGLE_GENERATOR_FLAGS: [&str; 5] = ["verify", "native", "kill_leader_at", "schedule", "check"];
 
 #[derive(Args, Clone, Debug)]
 pub(super) struct Remote {
@@ -30,10 +30,10 @@ pub(super) struct Remote {
     #[arg(long, requires = "remote")]
     clean: bool,
     /// Generator threads, here or on each agent. They share --connections and --rate
-    #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=THREADS_MAX as i64), conflicts_with_all = ALONE)]
+    #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=THREADS_MAX as i64), conflicts_with_all = SINGLE_GENERATOR_FLAGS)]
     threads: u32,
     /// Generate the load on these hosts, which run `quorate bench agent`
-    #[arg(long, value_delimiter = ',', value_name = "HOST:PORT", requires = "remote", conflicts_with_all = ALONE)]
+    #[arg(long, value_delimiter = ',', value_name = "HOST:PORT", requires = "remote", conflicts_with_all = SINGLE_GENERATOR_FLAGS)]
     agents: Vec<String>,
     /// The secret of the agents [default: agent.token beside --config]
     #[arg(long, env = "QUORATE_AGENT_TOKEN", value_name = "FILE")]
@@ -126,7 +126,7 @@ impl BenchArgs {
         }
     }
 
-    /// Does what `--clean` asks for, and says so.
+    /// Performs `--clean`, and returns a message about the result.
     pub fn clean(&self) -> Result<Option<String>, LoadError> {
         let Some(prefix) = self.remote.namespace().filter(|_| self.remote.clean) else { return Ok(None) };
         let (plan, bar) = (

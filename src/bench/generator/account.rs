@@ -63,7 +63,7 @@ impl Generator<'_> {
         let (hits, misses) = connection.replies.take_hits_and_misses();
         let (mut errors, mut indeterminate) = (replies.errors as u64, replies.indeterminate as u64);
         let (mut ok, bad) = (replies.ok as u64, errors + indeterminate);
-        // Where reads are mixed in, only a witness knows which answers are of writes.
+        // With reads in the mix, only the history recorder knows which replies belong to writes.
         let killed_at = match self.plan.read_percent {
             0 => Instant(self.killed_at.load(Ordering::Relaxed)),
             _ => Instant::ZERO,

@@ -103,7 +103,7 @@ impl Generator<'_> {
                 }
                 preload.in_flight[index].push_back(key);
             }
-            self.soil(index);
+            self.mark_dirty(index);
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The clients of the bare machine, at the process that leads: what they ask goes into one stream, and is answered once the machine has come so
-//! far in it.
+//! The client connections of the baseline's leader. Their commands are merged into one stream, and each is
+//! answered once the stream is committed up to it.
 
 use super::node::{SENDING, name};
 use bytes::{Bytes, BytesMut};
@@ -7,19 +7,19 @@ use quorate_runtime::io::Uring;
 use quorate_runtime::io::driver::{Driver, Fd, Op};
 use std::collections::VecDeque;
 
-/// Replies that lie ready in memory; more are sent in several parts.
-const REPLIES_READY: usize = 4096;
+/// The number of replies in the prebuilt buffer. More are sent in several parts.
+const PREBUILT_REPLIES: usize = 4096;
 const REPLY: &[u8] = b"+OK\r\n";
 
 struct Client {
     fd: Fd,
-    /// Bytes of a command that has not come whole.
+    /// The bytes received of an incomplete command.
     rest: usize,
-    /// Replies that it is to get.
+    /// The number of replies that are due to it.
     owed: usize,
     sending: bool,
     parts: Vec<Bytes>,
-    /// Commands of it in the batch that is being gathered.
+    /// The number of its commands in the batch being collected.
     gathered: usize,
 }
 
@@ -32,9 +32,9 @@ struct Batch {
 pub(super) struct Clients {
     command_bytes: usize,
     all: Vec<Option<Client>>,
-    /// What has come since the last batch.
+    /// The bytes received since the last batch.
     stream: BytesMut,
-    /// Whose commands are in it.
+    /// The clients that have commands in `stream`.
     gathering: Vec<usize>,
     batches: VecDeque<Batch>,
     replies: Bytes,
@@ -48,7 +48,7 @@ impl Clients {
             stream: BytesMut::new(),
             gathering: Vec::new(),
             batches: VecDeque::new(),
-            replies: Bytes::from(REPLY.repeat(REPLIES_READY)),
+            replies: Bytes::from(REPLY.repeat(PREBUILT_REPLIES)),
         }
     }
 
@@ -64,7 +64,7 @@ impl Clients {
         }
     }
 
-    /// A client is gone; its socket, if that is news.
+    /// Removes a client. Returns its socket, unless it was already removed.
     pub(super) fn lost(&mut self, index: usize) -> Option<Fd> {
         self.all[index].take().map(|client| client.fd)
     }
@@ -81,7 +81,8 @@ impl Clients {
         client.gathered += commands;
     }
 
-    /// Makes a batch of what has come since the last one, if anything has: up to `end` of the stream.
+    /// Makes a batch of the bytes received since the last one, if there are any. The batch ends at stream
+    /// offset `end`.
     pub(super) fn gather(&mut self, end: u64) -> Option<Bytes> {
         if self.stream.is_empty() {
             return None;
@@ -96,7 +97,7 @@ impl Clients {
         Some(self.stream.split().freeze())
     }
 
-    /// Replies to what stands before `end` of the stream.
+    /// Replies to the commands before stream offset `end`.
     pub(super) fn release(&mut self, end: u64, driver: &mut Uring) {
         while self.batches.front().is_some_and(|batch| batch.end <= end) {
             let batch = self.batches.pop_front().expect("looked at");
@@ -113,7 +114,7 @@ impl Clients {
             }
             let mut parts = std::mem::take(&mut client.parts);
             while 0 < client.owed {
-                let count = client.owed.min(REPLIES_READY);
+                let count = client.owed.min(PREBUILT_REPLIES);
                 parts.push(self.replies.slice(..count * REPLY.len()));
                 client.owed -= count;
             }

@@ -1,17 +1,18 @@
-//! The log of the bare machine: bytes as they come, in whole blocks, into a zero-filled file that is written round and round.
+//! The hardware baseline's log. It writes the raw bytes in whole blocks to a zero-filled circular file.
 
 use quorate_runtime::io::driver::{ALIGN, Buffer, Driver, FileId, Op, OpenOptions, Token, run_alone};
 use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
 
-/// The file: small enough to be made quickly, large enough that the host does not merely write the same few pages again and again.
+/// The file size. It is small enough to create quickly, and large enough that the host does not just rewrite
+/// a few pages.
 const FILE_BYTES: u64 = 64 << 20;
-/// Bytes of a write; more are several writes.
+/// The maximum size of one write.
 const WRITE_BYTES: usize = 256 * 1024;
-/// Writes that the disk has at a time. What comes meanwhile goes together into the next.
+/// The maximum number of concurrent writes. Bytes that arrive meanwhile share the next write.
 const WRITES_MAX: usize = 1;
-/// The names of writes count from here.
+/// The first I/O token for writes.
 const WRITES_FROM: u64 = 1 << 48;
 
 pub(super) struct Log {
@@ -22,13 +23,13 @@ pub(super) struct Log {
     appended: u64,
     /// Where each outstanding write ends, and whether it is done; oldest first.
     writes: VecDeque<(u64, bool)>,
-    /// Number of the oldest of them.
+    /// The number of the oldest outstanding write.
     oldest: u64,
     durable: u64,
 }
 
 impl Log {
-    /// Makes the file and fills it.
+    /// Creates the file and fills it with zeros.
     pub(super) fn open(driver: &mut dyn Driver, path: &Path) -> io::Result<Log> {
         let file = driver.open(path, OpenOptions { create: true, write: true, direct: true })?;
         let step = 1 << 20;
@@ -48,7 +49,7 @@ impl Log {
         })
     }
 
-    /// Makes room for `len` bytes.
+    /// Reserves buffer space for `len` bytes.
     pub(super) fn reserve(&mut self, driver: &mut dyn Driver, len: usize) {
         let mut space = self.gathering.back().map_or(0, |buffer| buffer.capacity() - buffer.len);
         while space < len {
@@ -59,7 +60,8 @@ impl Log {
         }
     }
 
-    /// Appends bytes for which there is room. Buffers that `reserve` has added are empty, so the fill goes on at the first with room.
+    /// Appends bytes into reserved space. The buffers that `reserve` added are empty, so filling continues at
+    /// the first one with space.
     pub(super) fn append(&mut self, mut bytes: &[u8]) {
         self.appended += bytes.len() as u64;
         for buffer in &mut self.gathering {
@@ -72,12 +74,12 @@ impl Log {
         assert!(bytes.is_empty());
     }
 
-    /// Whether the disk may take more.
+    /// Whether another write may start.
     pub(super) fn is_free(&self) -> bool {
         self.writes.len() < WRITES_MAX
     }
 
-    /// Starts writing what was gathered, if the disk may take more.
+    /// Starts writing the buffered bytes, if another write may start.
     pub(super) fn write(&mut self, driver: &mut dyn Driver) {
         let mut left: u64 = self.gathering.iter().map(|buffer| buffer.len as u64).sum();
         while self.is_free() && 0 < left {
@@ -96,7 +98,7 @@ impl Log {
         }
     }
 
-    /// A write is done. Completions come in any order; durable is what has no hole before it.
+    /// Completes a write. Writes complete in any order, and only a gapless prefix counts as durable.
     pub(super) fn written(&mut self, driver: &mut dyn Driver, number: u64, buffer: Buffer) {
         driver.release(buffer);
         let index = (number - WRITES_FROM - self.oldest) as usize;
@@ -108,12 +110,12 @@ impl Log {
         }
     }
 
-    /// Bytes that were appended, in all.
+    /// The total number of bytes appended.
     pub(super) fn appended(&self) -> u64 {
         self.appended
     }
 
-    /// Bytes that are on the disk.
+    /// The number of bytes that are durable.
     pub(super) fn durable(&self) -> u64 {
         self.durable
     }

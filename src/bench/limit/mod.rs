@@ -20,7 +20,7 @@ use std::process::{Command, Stdio};
 /// The hidden subcommand that such a process runs.
 pub const SUBCOMMAND: &str = "limit-node";
 
-/// A running bare machine.
+/// A running hardware baseline.
 pub struct Baseline {
     children: Vec<Process>,
     leader: String,
@@ -29,13 +29,14 @@ pub struct Baseline {
 /// The settings of a hardware baseline run.
 #[derive(Clone, Debug)]
 pub struct BaselineOptions {
-    /// The program that knows the subcommand.
+    /// The binary that provides the subcommand.
     pub program: PathBuf,
     /// The directory that the processes write to.
     pub dir: PathBuf,
     /// The number of processes.
     pub nodes: usize,
-    /// They talk as PBFT's replicas do, which collect votes from so many on; else as Raft's.
+    /// If set, use PBFT's message pattern, with a vote collector from this group size on. Otherwise use
+    /// Raft's.
     pub pbft: Option<usize>,
     /// Whether the processes write commands to disk.
     pub durable: bool,
@@ -44,7 +45,8 @@ pub struct BaselineOptions {
 }
 
 impl Baseline {
-    /// Starts all processes, last the one that leads. It connects to all others; and of PBFT each to those before it, too.
+    /// Starts all processes, the leader last. The leader connects to all others. With PBFT, each process also
+    /// connects to those started before it.
     pub fn start(options: &BaselineOptions) -> Result<Baseline, LoadError> {
         let mut baseline = Baseline { children: Vec::new(), leader: String::new() };
         let mut others = Vec::new();
@@ -100,7 +102,8 @@ impl Baseline {
 }
 
 impl Drop for Baseline {
-    /// Nothing of it need survive. Who was started last ends first: it would complain about those that it has connected to.
+    /// Kills the processes in reverse order, because each would report an error if one that it dialed exited
+    /// first.
     fn drop(&mut self) {
         self.children.drain(..).rev().for_each(drop);
     }

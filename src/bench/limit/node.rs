@@ -1,5 +1,6 @@
-//! One process of the bare machine. It moves the bytes that a replicated write must move, writes them where they must lie, and does nothing
-//! else: no terms, no tags, no checks, no store. Which process says what to whom, and when clients are answered, stands in `raft` and `pbft`.
+//! One process of the hardware baseline. It sends and stores the bytes that a replicated write requires, with
+//! no terms, MACs, checks or store. The modules `raft` and `pbft` define the message patterns and when
+//! clients get replies.
 
 use super::clients::Clients;
 use super::log::Log;
@@ -17,33 +18,35 @@ const ACCEPT: u64 = u64::MAX;
 pub(super) const SENDING: u64 = 1 << 40;
 const LINK: u64 = 1 << 41;
 
-/// What a process of the bare machine is.
+/// The settings of a baseline process.
 #[derive(Clone, Debug)]
 pub struct NodeOptions {
     /// The address to listen on.
     pub listen: String,
-    /// How many processes there are.
+    /// The number of processes.
     pub nodes: usize,
-    /// Those that it connects to. Who connects to all others leads, and clients come to it.
+    /// The processes that it connects to. The one that connects to all others is the leader and serves the
+    /// clients.
     pub peers: Vec<String>,
-    /// They talk as PBFT's replicas do, which collect votes from so many on; else as Raft's.
+    /// If set, use PBFT's message pattern, with a vote collector from this group size on. Otherwise use
+    /// Raft's.
     pub pbft: Option<usize>,
-    /// Where it writes; nowhere means that nothing is durable.
+    /// The log file. Without one, nothing is durable.
     pub file: Option<PathBuf>,
     /// The size of each command, in bytes.
     pub command_bytes: usize,
 }
 
-/// Why it does not run.
+/// An error of a baseline process.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// The kernel gives no ring.
+    /// The I/O driver could not be created.
     #[error(transparent)]
     Driver(#[from] DriverError),
-    /// The file or the socket.
+    /// A file or socket operation failed.
     #[error(transparent)]
     Io(#[from] Error),
-    /// One that it has connected to is gone.
+    /// A process that it connected to has exited.
     #[error("another baseline process has exited: {0}")]
     Peer(Error),
 }
@@ -63,32 +66,32 @@ impl Stop {
     }
 }
 
-/// What a process can say of the stream of commands, up to some byte of it.
+/// A message kind. Each message covers the command stream up to some offset.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
-    /// "Here it is": a pre-prepare.
+    /// A pre-prepare, which carries the commands.
     Assigned,
-    /// "I have stored it": a follower's acknowledgement, a prepare.
+    /// The sender has stored the commands: a follower's acknowledgement, or a prepare.
     Stored,
-    /// "All have stored it": what a primary tells that collects prepares.
+    /// All replicas have stored the commands. A primary that collects prepares sends this.
     AllStored,
-    /// "It is done": a reply.
+    /// A reply: the commands are committed.
     Done,
 }
 
-/// How far a process is in each step, in bytes of the stream.
+/// The stream offset that a process has reached in each step.
 pub(super) type Steps = [u64; 4];
 
 /// A connection with another process.
 pub(super) struct Link {
-    /// None once it is over.
+    /// `None` once the connection is closed.
     fd: Option<Fd>,
     /// The bytes waiting to be sent.
     pub(super) queue: Vec<Bytes>,
     pub(super) sending: bool,
-    /// What the other one has said.
-    pub(super) said: Steps,
-    /// The beginning of a message that has not come whole, and how many bytes of its commands have.
+    /// The offsets that the peer has reported.
+    pub(super) offsets: Steps,
+    /// The start of an incomplete message, and the number of its command bytes received so far.
     pub(super) partial: Vec<u8>,
     pub(super) commands: usize,
 }
@@ -98,16 +101,16 @@ pub(super) struct Node {
     pub(super) options: NodeOptions,
     pub(super) log: Option<Log>,
     pub(super) clients: Clients,
-    /// First those that it has made, then those of others; the leader connects last.
+    /// The outgoing connections, then the accepted ones. The leader connects last.
     pub(super) links: Vec<Link>,
-    /// Bytes of the stream that are here.
+    /// The number of stream bytes received.
     pub(super) received: u64,
-    /// What it has said itself.
-    pub(super) said: Steps,
-    pub(super) unspoken: PendingVote,
+    /// The offsets that this process has reported.
+    pub(super) offsets: Steps,
+    pub(super) pending_vote: PendingVote,
 }
 
-/// Runs a node until it is stopped. `announce` gets its address once it serves, and what stops it.
+/// Runs a node until it is stopped. Once it serves, `announce` gets its address and a handle to stop it.
 pub fn run(options: NodeOptions, announce: impl FnOnce(&str, Stop)) -> Result<(), NodeError> {
     let mut driver = Uring::new(UringOptions::NODE)?;
     let listener = driver.listen(&options.listen)?;
@@ -121,8 +124,8 @@ pub fn run(options: NodeOptions, announce: impl FnOnce(&str, Stop)) -> Result<()
         options,
         links: Vec::new(),
         received: 0,
-        said: Steps::default(),
-        unspoken: PendingVote::default(),
+        offsets: Steps::default(),
+        pending_vote: PendingVote::default(),
     };
     let mut completions = Vec::new();
     node.connect(&mut completions)?;
@@ -178,7 +181,7 @@ impl Node {
             fd: Some(fd),
             queue: Vec::new(),
             sending: false,
-            said: Steps::default(),
+            offsets: Steps::default(),
             partial: Vec::new(),
             commands: 0,
         });
@@ -213,9 +216,9 @@ impl Node {
 
     fn receive(&mut self, is_link: bool, index: usize, buffer: BufferId, len: usize) {
         if is_link && self.options.pbft.is_some() {
-            self.hear_replica(index, buffer, len);
+            self.receive_from_replica(index, buffer, len);
         } else if is_link && self.leads() {
-            self.hear_follower(index, buffer, len);
+            self.receive_from_follower(index, buffer, len);
         } else {
             self.store(buffer, len);
         }
@@ -225,7 +228,8 @@ impl Node {
         self.driver.recycle(buffer);
     }
 
-    /// A connection is over. One that this process has made it needs; any other is over because the measurement is.
+    /// Handles a closed connection. Losing an outgoing one is an error. Any other closes because the
+    /// measurement has ended.
     fn lost(&mut self, value: u64, error: Error) -> Result<(), NodeError> {
         let (is_link, index) = (value & LINK != 0, (value & 0xffff_ffff) as usize);
         if value == ACCEPT {
@@ -235,7 +239,7 @@ impl Node {
             return Err(NodeError::Peer(error));
         }
         if value & SENDING != 0 {
-            // The receive ends too, and that is what says so.
+            // The receive fails too, and reports the loss.
             return Ok(());
         }
         let fd = if is_link { self.links[index].fd.take() } else { self.clients.lost(index) };
@@ -245,17 +249,18 @@ impl Node {
         Ok(())
     }
 
-    /// Appends commands that have come.
+    /// Appends received commands to the log.
     fn store(&mut self, buffer: BufferId, len: usize) {
         self.received += len as u64;
         if let Some(log) = &mut self.log {
-            // The pool and the receive buffers are the same driver's, so the log takes its memory beforehand.
+            // The driver owns both the buffer pool and the receive buffers, so the log must reserve its
+            // memory first.
             log.reserve(&mut self.driver, len);
             log.append(self.driver.received(buffer, len));
         }
     }
 
-    /// Sends what waits: once a link.
+    /// Sends the queued bytes, with one send per link.
     pub(super) fn send(&mut self) {
         for (index, link) in self.links.iter_mut().enumerate() {
             if let Some(fd) = link.fd
@@ -269,10 +274,10 @@ impl Node {
         }
     }
 
-    /// How far so many processes are in a step, this one among them or not.
+    /// Returns the highest offset that `enough` processes have reached in a step, which may include this one.
     pub(super) fn reached(&self, step: Step, enough: usize) -> u64 {
-        let all = self.links.iter().map(|link| &link.said).chain([&self.said]);
-        let mut all: Vec<u64> = all.map(|said| said[step as usize]).collect();
+        let all = self.links.iter().map(|link| &link.offsets).chain([&self.offsets]);
+        let mut all: Vec<u64> = all.map(|offsets| offsets[step as usize]).collect();
         all.arrange_by(|one, other| other.cmp(one));
         all.get(enough - 1).copied().unwrap_or(0)
     }

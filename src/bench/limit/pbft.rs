@@ -1,10 +1,12 @@
-//! PBFT's messages (Castro and Liskov, TOCS 2002, 4.3), with the short cuts that real replicas take by default. The primary gives whatever
-//! has come to all others, and each says once it has stored it (prepare). Few say that to each other, and whoever hears it from all replies
-//! (`group.fast_path`). Many say it to the primary (`group.collect_from`), and reply when it tells that all have. The clients'
-//! side, which believes `f + 1` replies, is at the primary's process.
+//! The baseline's PBFT message pattern (Castro and Liskov, TOCS 2002, 4.3), with the optimizations that real
+//! replicas use by default. The primary sends new commands to all backups, and each replica sends a prepare
+//! once it has stored them. In a small group, prepares go to everyone, and a replica replies once it has them
+//! from all (`group.fast_path`). In a large group they go to the primary (`group.collect_from`), and replicas
+//! reply when it reports that all have stored. The client side, which waits for `f + 1` replies, runs in the
+//! primary's process.
 //!
-//! Pre-prepares are early: one write of each replica, all at the same time, lies between a command and its replies. What has come during a
-//! write shares the next one, and its messages.
+//! Pre-prepares are sent before they are stored, so only one write per replica, all in parallel, lies between
+//! a command and its replies. Commands that arrive during a write share the next write and its messages.
 
 use super::log::Log;
 use super::node::{Link, Node, Step};
@@ -12,18 +14,18 @@ use bytes::Bytes;
 use quorate_consensus::bft::Quorum;
 use quorate_runtime::io::{BufferId, Driver};
 
-/// Bytes of every message, without the commands of a pre-prepare: as many as a frame with one vote has.
+/// The size of every message without a pre-prepare's commands. It equals that of a real frame with one vote.
 pub(crate) const MESSAGE_BYTES: usize = 128;
 
-/// A message: it says a step of everything before `end` of the stream.
+/// A message that reports a step for the stream up to `end`.
 struct Message {
     step: Step,
     end: u64,
-    /// Its bytes; behind those of a pre-prepare its commands.
+    /// The encoded message, followed by the commands in a pre-prepare.
     parts: Vec<Bytes>,
 }
 
-/// What is said when the log is durable up to `until`.
+/// A message to send once the log is durable up to `until`.
 #[derive(Default)]
 pub(super) struct PendingVote {
     message: Option<Message>,
@@ -40,20 +42,20 @@ impl Message {
 }
 
 impl Node {
-    /// After all that has come was taken in: one write, one send a replica, and clients are answered.
+    /// Ends a turn: starts one write, sends once to each replica, and replies to clients.
     pub(super) fn agree(&mut self) {
         let quorum = Quorum::most(self.options.nodes);
-        let are_many = self.options.pbft.is_some_and(|collect_from| collect_from <= self.options.nodes);
+        let uses_collector = self.options.pbft.is_some_and(|collect_from| collect_from <= self.options.nodes);
         loop {
-            if self.unspoken.message.is_none() {
+            if self.pending_vote.message.is_none() {
                 self.compose();
             }
-            if self.unspoken.message.is_none() || !self.is_written() {
+            if self.pending_vote.message.is_none() || !self.is_written() {
                 break;
             }
-            self.speak(are_many);
+            self.send_vote(uses_collector);
         }
-        let decided = match are_many {
+        let decided = match uses_collector {
             true => self.stored_by_all(),
             false => self.reached(Step::Stored, self.options.nodes),
         };
@@ -64,34 +66,34 @@ impl Node {
         self.send();
     }
 
-    /// How far all have stored, as the primary counts and tells.
+    /// Returns the offset that all replicas have stored. The primary computes and broadcasts it.
     fn stored_by_all(&mut self) -> u64 {
         let all = Step::AllStored;
         if let Some(primary) = self.primary() {
-            return primary.said[all as usize];
+            return primary.offsets[all as usize];
         }
         let end = self.reached(Step::Stored, self.options.nodes);
-        if self.said[all as usize] < end {
-            self.said[all as usize] = end;
+        if self.offsets[all as usize] < end {
+            self.offsets[all as usize] = end;
             let parts = Message::new(all, end, None).parts;
             self.links.iter_mut().for_each(|link| link.queue.extend_from_slice(&parts));
         }
         end
     }
 
-    /// Finds what there is to say, and what must be stored before.
+    /// Prepares the next vote, and notes how much of the log must be durable before it is sent.
     fn compose(&mut self) {
         let brought = match self.primary() {
-            Some(primary) => primary.said[Step::Assigned as usize],
+            Some(primary) => primary.offsets[Step::Assigned as usize],
             None => self.assign(),
         };
-        if self.said[Step::Stored as usize] < brought {
-            self.unspoken.message = Some(Message::new(Step::Stored, brought, None));
+        if self.offsets[Step::Stored as usize] < brought {
+            self.pending_vote.message = Some(Message::new(Step::Stored, brought, None));
         }
-        self.unspoken.until = self.log.as_ref().map_or(0, Log::appended);
+        self.pending_vote.until = self.log.as_ref().map_or(0, Log::appended);
     }
 
-    /// Gives all that has come to the backups; how far that is.
+    /// Sends all new commands to the backups, and returns their end offset.
     fn assign(&mut self) -> u64 {
         if let Some(commands) = self.clients.gather(self.received) {
             let parts = Message::new(Step::Assigned, self.received, Some(commands)).parts;
@@ -100,26 +102,28 @@ impl Node {
         self.received
     }
 
-    /// Writes what must be stored before the next word, if the disk takes it; whether it is stored.
+    /// Starts the write that the pending vote needs, if the disk is free. Returns whether that data is
+    /// durable.
     fn is_written(&mut self) -> bool {
         let Some(log) = &mut self.log else { return true };
         log.write(&mut self.driver);
-        self.unspoken.until <= log.durable()
+        self.pending_vote.until <= log.durable()
     }
 
-    /// To all, or where these are many to the primary, whose link is the last, and which need not tell itself.
-    fn speak(&mut self, are_many: bool) {
-        let first = if are_many { self.options.nodes - 2 + usize::from(self.leads()) } else { 0 };
-        if let Some(message) = self.unspoken.message.take() {
-            self.said[message.step as usize] = message.end;
+    /// Sends the pending vote to all replicas, or in a large group to the primary, whose link is the last.
+    /// The primary then sends nothing.
+    fn send_vote(&mut self, uses_collector: bool) {
+        let first = if uses_collector { self.options.nodes - 2 + usize::from(self.leads()) } else { 0 };
+        if let Some(message) = self.pending_vote.message.take() {
+            self.offsets[message.step as usize] = message.end;
             self.links[first..].iter_mut().for_each(|link| link.queue.extend_from_slice(&message.parts));
         }
     }
 
-    /// Everything before `end` is committed.
+    /// Reports that the stream is committed up to `end`.
     fn reply(&mut self, end: u64) {
-        if self.said[Step::Done as usize] < end {
-            self.said[Step::Done as usize] = end;
+        if self.offsets[Step::Done as usize] < end {
+            self.offsets[Step::Done as usize] = end;
             if let Some(primary) = self.primary() {
                 primary.queue.extend(Message::new(Step::Done, end, None).parts);
             }
@@ -131,8 +135,8 @@ impl Node {
         if self.leads() { None } else { self.links.get_mut(self.options.nodes - 2) }
     }
 
-    /// Takes in what another replica says. It counts when it has come whole.
-    pub(super) fn hear_replica(&mut self, index: usize, buffer: BufferId, len: usize) {
+    /// Parses bytes from another replica. A message counts once it is complete.
+    pub(super) fn receive_from_replica(&mut self, index: usize, buffer: BufferId, len: usize) {
         if let Some(log) = &mut self.log {
             log.reserve(&mut self.driver, len);
         }
@@ -147,7 +151,7 @@ impl Node {
             }
             link.commands += commands.len();
             if link.commands == total as usize {
-                link.said[step as usize] = end;
+                link.offsets[step as usize] = end;
                 link.partial.clear();
                 link.commands = 0;
             }
@@ -156,7 +160,7 @@ impl Node {
     }
 }
 
-/// What a message says, once all of it but the commands is there.
+/// Decodes a message header, once it is complete.
 fn numbers(header: &[u8]) -> Option<[u64; 3]> {
     let number = |at: usize| u64::from_le_bytes(header[at..at + 8].try_into().expect("eight bytes"));
     (header.len() == MESSAGE_BYTES).then(|| [number(0), number(8), number(16)])

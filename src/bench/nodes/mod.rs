@@ -1,4 +1,4 @@
-//! What the nodes say of themselves during a load, and what that explains.
+//! Collects the nodes' own measurements during a load, and uses them to explain its latencies.
 
 mod tail;
 mod threads;
@@ -43,13 +43,13 @@ pub(crate) struct Details {
     pub commands_per_s: f64,
     /// Each generator's host, and the share of a core that it has used.
     pub generators: Vec<(String, f64)>,
-    /// With the number of neighbours.
+    /// The recall of a vector search, and the number of neighbours that it refers to.
     pub recall: Option<(f64, usize)>,
     /// Why nodes are missing.
     pub gaps: Vec<String>,
 }
 
-/// Times are seconds since measuring began.
+/// One node's measurements. Times are seconds since measuring began.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Node {
     pub id: u64,
@@ -73,7 +73,7 @@ pub(crate) struct Node {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Series {
     tag: String,
-    /// Each has nanoseconds and their counts in turn.
+    /// Each interval's histogram, as alternating nanoseconds and counts.
     intervals: Vec<(Range<f64>, Vec<u64>)>,
 }
 
@@ -86,7 +86,7 @@ fn histogram_of<'a>(parts: impl IntoIterator<Item = &'a Vec<u64>>) -> Histogram<
     sum
 }
 
-/// In microseconds.
+/// Returns a quantile in microseconds.
 pub(crate) fn quantile(nanos: &Histogram<u64>, share: f64) -> f64 {
     nanos.value_at_quantile(share) as f64 / 1e3
 }
@@ -254,7 +254,7 @@ impl Details {
         rows
     }
 
-    /// `report` is a JSON object.
+    /// Adds these details to `report`, which is a JSON object.
     pub fn added_to(&self, mut report: Value) -> Value {
         let finding =
             |Finding { node, stage, text, .. }| json!({"node": node, "stage": stage.name(), "text": text});

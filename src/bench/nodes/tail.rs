@@ -9,7 +9,8 @@ const FINDINGS_MAX: usize = 3;
 /// One pause on the other nodes hides a slow node at p99, but not at the median.
 const PERCENTILES: [f64; 2] = [99.0, 50.0];
 
-/// A stage with less than one in so many of the load's batches has timed background work, such as the audit trail.
+/// A stage that timed fewer than one in this many of the load's batches has timed only background work, such
+/// as the audit trail.
 const RARE: u64 = 100;
 
 pub(crate) struct Finding {
@@ -29,7 +30,8 @@ fn median(mut values: Vec<f64>) -> Option<f64> {
     values.get(values.len().checked_sub(1)? / 2).copied()
 }
 
-/// The costliest first. If all nodes are alike, it is the stage with the longest tail.
+/// Returns the findings, the costliest first. If all nodes are alike, it returns the stage with the longest
+/// tail.
 pub(super) fn explain(nodes: &[Node]) -> Vec<Finding> {
     let (mut findings, mut longest) = (slow_links(nodes), None::<Finding>);
     let batches: u64 = nodes.iter().map(|node| node.stages[Stage::Receive as usize].total().len()).sum();

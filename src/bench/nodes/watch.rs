@@ -26,12 +26,12 @@ fn ask(client: &Client, admin: &str, path: &str) -> Result<Value, String> {
         .ok_or(format!("{admin} is not an admin endpoint"))
 }
 
-/// What each node says of its host.
+/// Fetches each node's description of its host.
 pub(crate) fn describe(admins: &[String]) -> Vec<Result<Value, String>> {
     in_parallel(admins, |admin| ask(&Client::new(admin, REPLY_WITHIN, None), admin, "/host"))
 }
 
-/// Its threads end with it.
+/// Its threads stop when it is dropped.
 pub(crate) struct Watcher(Vec<JoinHandle<Result<Node, String>>>, Arc<()>);
 
 impl Watcher {
@@ -50,7 +50,7 @@ impl Watcher {
         Watcher(admins.iter().cloned().map(spawn).collect(), alive)
     }
 
-    /// The nodes, and why others are missing.
+    /// Returns the nodes' measurements, and the reasons why others are missing.
     pub fn finish(self) -> (Vec<Node>, Vec<String>) {
         let (Watcher(threads, _alive), mut nodes, mut gaps) = (self, Vec::new(), Vec::new());
         for found in threads.into_iter().flat_map(JoinHandle::join) {
@@ -135,7 +135,7 @@ impl Node {
         }
     }
 
-    /// Adds those after the node's time `seen`, and returns the time of the last.
+    /// Adds the events after the node's time `seen`, and returns the time of the last one.
     fn add_events(&mut self, sample: &Sample, seen: f64) -> f64 {
         let mut last = seen;
         for event in sample.0["events"].as_array().into_iter().flatten() {

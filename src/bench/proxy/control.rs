@@ -1,4 +1,5 @@
-//! The line protocol by which links are changed while they are used: a line asks, one line of JSON answers.
+//! The proxy's control protocol, which changes links at run time. Each request is one line, and each response
+//! is one line of JSON.
 //!
 //! ```text
 //! set 1>2 latency=50ms,jitter=50ms      {"changed":1}
@@ -11,15 +12,15 @@ use super::shape::Shape;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader};
 
-/// Bytes of a line at most.
+/// The maximum length of a line in bytes.
 pub const LINE_MAX: usize = 4096;
 
 /// A request on the proxy's control port.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Request {
-    /// These links behave so from now on.
+    /// Gives the matching links this shape.
     Set(Pattern, Shape),
-    /// How do all of them behave?
+    /// Reports the state of all links.
     Show,
 }
 
@@ -39,7 +40,7 @@ impl Request {
     }
 }
 
-/// How a directed link does.
+/// The state of a directed link.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct LinkState {
     /// The name of the sending node.
@@ -50,7 +51,7 @@ pub(crate) struct LinkState {
     pub shape: Shape,
     /// The number of open connections.
     pub connections: usize,
-    /// Bytes that it has handed on.
+    /// The number of bytes forwarded.
     pub bytes: u64,
 }
 
@@ -63,7 +64,7 @@ pub(crate) fn shown(links: &[LinkState]) -> Value {
     json!({"links": links.iter().map(link).collect::<Vec<_>>()})
 }
 
-/// Asks a proxy one thing; its answer, which may be an `error`.
+/// Sends one request to a proxy, and returns its response, which may be an `error`.
 pub fn ask(control: &str, line: &str) -> std::io::Result<Value> {
     let mut stream = crate::node_info::connect(control)?;
     stream.write_all(format!("{line}\n").as_bytes())?;
@@ -77,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_asks_one_thing() {
+    fn parses_one_request_per_line() {
         assert_eq!(Request::parse(" show "), Ok(Request::Show));
         let Ok(Request::Set(pattern, shape)) = Request::parse("set 1>* stall") else { panic!() };
         assert!(pattern.is("1", "2") && !pattern.is("2", "1") && shape.stall);

@@ -28,7 +28,7 @@ pub struct ProxyPort {
     pub to: String,
     /// The address to listen on.
     pub listen: String,
-    /// Where the one behind it listens.
+    /// The address of the node that the port forwards to.
     pub target: String,
 }
 
@@ -56,7 +56,7 @@ impl ProxyPort {
     }
 }
 
-/// Which directed links are meant: `1>2`, `1>*`, `*>2`, or `*` for all.
+/// Selects directed links: `1>2`, `1>*`, `*>2`, or `*` for all.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Pattern {
     from: Option<String>,
@@ -76,7 +76,7 @@ impl Pattern {
         }
     }
 
-    /// Whether the link from one to the other is meant.
+    /// Whether the pattern matches the link from `from` to `to`.
     pub fn is(&self, from: &str, to: &str) -> bool {
         let fits = |wanted: &Option<String>, name: &str| wanted.as_ref().is_none_or(|wanted| wanted == name);
         fits(&self.from, from) && fits(&self.to, to)

@@ -1,16 +1,16 @@
-//! Networks by name, for `bench --wan`.
+//! Named network profiles for `bench --wan`.
 
 use super::shape::Shape;
 use quorate_runtime::config::units;
 use std::time::Duration;
 
-/// A named network: every link one way.
+/// A named network. The figures apply to each direction of every link.
 pub(crate) struct Profile {
     /// The profile's name.
     pub name: &'static str,
     latency_us: u64,
     jitter_us: u64,
-    /// Megabits a second, as lines are sold.
+    /// The bandwidth in megabits per second.
     megabits: u64,
 }
 
@@ -26,7 +26,8 @@ pub(crate) const PROFILES: &[Profile] = &[
     Profile { name: "world", latency_us: 75_000, jitter_us: 10_000, megabits: 300 },
 ];
 
-/// The shape of every link: of a profile, or of a time such as `50ms`, which means 50 ms more or less by up to 50 ms.
+/// Parses a profile name or a time into the shape of every link. A time such as `50ms` means a latency of 50
+/// ms with a jitter of 50 ms.
 pub fn parse(text: &str) -> Result<Shape, String> {
     if let Some(profile) = PROFILES.iter().find(|profile| profile.name.eq_ignore_ascii_case(text)) {
         return Ok(Shape {

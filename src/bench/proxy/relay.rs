@@ -1,4 +1,4 @@
-//! The loop of the proxy: accepts, dials, reads, holds and hands on. Its principal type is [`Relay`].
+//! [`Relay`]: the proxy's event loop, which accepts and dials connections, and delays and forwards their bytes.
 
 use super::control::{self, LINE_MAX, LinkState, Request};
 use super::transit::{Item, Transit};
@@ -10,43 +10,43 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// What a token's highest byte says; below it are 32 bits of a number and one of a direction.
+/// The kind of operation, in a token's highest byte. The low bits hold a 32-bit number and one direction bit.
 const ACCEPT: u64 = 1 << 56;
 const DIAL: u64 = 2 << 56;
 const RECEIVE: u64 = 3 << 56;
 const SEND: u64 = 4 << 56;
 const CONTROL: u64 = 5 << 56;
-const ASKED: u64 = 6 << 56;
-const ANSWERED: u64 = 7 << 56;
+const CONTROL_RECEIVE: u64 = 6 << 56;
+const CONTROL_SEND: u64 = 7 << 56;
 const KIND: u64 = 0xff << 56;
 
-/// Connections through a proxy at most; a cluster of 63 has 1,953.
+/// The maximum number of proxied connections. A cluster of 63 nodes has 1,953.
 const PAIRS_MAX: usize = 4096;
-/// Connections that ask it.
-const ASKERS_MAX: usize = 16;
+/// The maximum number of control connections.
+const CONTROL_CONNECTIONS_MAX: usize = 16;
 
-/// What a proxy is to do.
+/// The settings of a proxy.
 #[derive(Clone, Debug)]
 pub struct RelayOptions {
     /// The ports that the proxy forwards.
     pub detours: Vec<ProxyPort>,
-    /// How links behave at first; later ones win.
+    /// The initial shapes of the links. Later entries win.
     pub shapes: Vec<(Pattern, Shape)>,
-    /// Where it is asked; nowhere if none.
+    /// The address of the control port, if there is one.
     pub control: Option<String>,
     /// The seed for random latencies and bit flips.
     pub seed: u64,
 }
 
-/// A detour with its two directed links: there (0) and back (1).
-struct Way {
+/// A proxy port with its two directed links: towards the target (0) and back (1).
+struct Route {
     detour: ProxyPort,
     listener: Fd,
     shapes: [Shape; 2],
     bytes: [u64; 2],
 }
 
-/// Whether bytes of an end are asked for.
+/// The state of an end's receive operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Reading {
     Idle,
@@ -60,7 +60,7 @@ struct End {
     reading: Reading,
     /// It has closed its side.
     ended: bool,
-    /// What is on its way from here to the other end.
+    /// The data in transit from this end to the other.
     transit: Transit,
     /// A send to this end is under way.
     sending: bool,
@@ -68,15 +68,15 @@ struct End {
 
 /// A connection through the proxy.
 struct Pair {
-    way: usize,
-    /// The one that dialled, and the one behind the port once it has answered.
+    route: usize,
+    /// The end that dialled, and the target's end once it is connected.
     ends: Vec<End>,
-    /// The end of one direction has arrived: it ends once what was handed to the kernel is sent.
+    /// One direction has reached its end of stream. The connection closes once the pending sends complete.
     ending: bool,
 }
 
 /// A connection to the control port.
-struct Asker {
+struct ControlConnection {
     fd: Fd,
     line: Vec<u8>,
     answers: Vec<Bytes>,
@@ -86,25 +86,25 @@ struct Asker {
 /// The proxy's event loop and the state of all its connections.
 pub struct Relay<'a> {
     driver: &'a mut dyn Driver,
-    ways: Vec<Way>,
+    routes: Vec<Route>,
     pairs: SortedMap<u32, Pair>,
-    pairs_made: u32,
+    next_pair_id: u32,
     control: Option<Fd>,
-    askers: SortedMap<u32, Asker>,
-    askers_made: u32,
+    control_connections: SortedMap<u32, ControlConnection>,
+    next_control_id: u32,
     random: Prng,
 }
 
 impl<'a> Relay<'a> {
-    /// Listens on all its ports. Port 0 takes any.
+    /// Listens on all ports. Port 0 selects a free port.
     pub fn new(driver: &'a mut dyn Driver, options: &RelayOptions) -> std::io::Result<Relay<'a>> {
-        let mut ways = Vec::new();
+        let mut routes = Vec::new();
         for detour in &options.detours {
             let listener = driver.listen(&detour.listen)?;
             let listen = driver.local_address(listener)?;
-            driver.submit(Op::Accept { listener }, token(ACCEPT | ways.len() as u64));
+            driver.submit(Op::Accept { listener }, token(ACCEPT | routes.len() as u64));
             let detour = ProxyPort { listen, ..detour.clone() };
-            ways.push(Way { detour, listener, shapes: [Shape::default(); 2], bytes: [0; 2] });
+            routes.push(Route { detour, listener, shapes: [Shape::default(); 2], bytes: [0; 2] });
         }
         let control = options.control.as_deref().map(|address| driver.listen(address)).transpose()?;
         if let Some(listener) = control {
@@ -112,12 +112,12 @@ impl<'a> Relay<'a> {
         }
         let mut relay = Relay {
             driver,
-            ways,
+            routes,
             pairs: SortedMap::new(),
-            pairs_made: 0,
+            next_pair_id: 0,
             control,
-            askers: SortedMap::new(),
-            askers_made: 0,
+            control_connections: SortedMap::new(),
+            next_control_id: 0,
             random: Prng::from_seed(options.seed),
         };
         for (pattern, shape) in &options.shapes {
@@ -126,9 +126,9 @@ impl<'a> Relay<'a> {
         Ok(relay)
     }
 
-    /// Its detours, with the ports that it has taken.
+    /// Returns the proxy ports with their actual addresses.
     pub fn detours(&self) -> Vec<ProxyPort> {
-        self.ways.iter().map(|way| way.detour.clone()).collect()
+        self.routes.iter().map(|route| route.detour.clone()).collect()
     }
 
     /// Returns the address of the control port, if there is one.
@@ -136,7 +136,7 @@ impl<'a> Relay<'a> {
         self.control.and_then(|fd| self.driver.local_address(fd).ok())
     }
 
-    /// Works until `stop` is set and the driver's doorbell has rung.
+    /// Runs until `stop` is set and the driver's doorbell has rung.
     pub fn run(&mut self, stop: &Arc<AtomicBool>) {
         let mut completions = Vec::new();
         while !stop.load(Ordering::SeqCst) {
@@ -150,8 +150,11 @@ impl<'a> Relay<'a> {
         }
         let pairs: Vec<u32> = self.pairs.keys().copied().collect();
         pairs.into_iter().for_each(|pair| self.end_pair(pair));
-        let listeners = self.ways.iter().map(|way| way.listener).chain(self.control);
-        for fd in listeners.chain(self.askers.values().map(|asker| asker.fd)).collect::<Vec<_>>() {
+        let listeners = self.routes.iter().map(|route| route.listener).chain(self.control);
+        for fd in listeners
+            .chain(self.control_connections.values().map(|connection| connection.fd))
+            .collect::<Vec<_>>()
+        {
             self.driver.submit(Op::Close { fd }, token(ACCEPT));
         }
         self.driver.reap(&mut Vec::new());
@@ -171,11 +174,11 @@ impl<'a> Relay<'a> {
             (RECEIVE, _) => self.closed(number, side),
             (SEND, Outcome::Sent { .. }) => self.sent(number, side),
             (SEND, _) => self.end_pair(number),
-            (CONTROL, Outcome::Accepted(fd)) => self.asker_comes(fd),
-            (ASKED, Outcome::Received { buffer, len }) => self.asked(number, buffer, len),
-            (ASKED, _) => self.asker_goes(number),
-            (ANSWERED, Outcome::Sent { .. }) => self.answered(number),
-            (ANSWERED, _) => self.asker_goes(number),
+            (CONTROL, Outcome::Accepted(fd)) => self.accept_control(fd),
+            (CONTROL_RECEIVE, Outcome::Received { buffer, len }) => self.asked(number, buffer, len),
+            (CONTROL_RECEIVE, _) => self.close_control(number),
+            (CONTROL_SEND, Outcome::Sent { .. }) => self.answered(number),
+            (CONTROL_SEND, _) => self.close_control(number),
             // The driver arms a listener again by itself.
             (_, _) => {}
         }
@@ -183,15 +186,15 @@ impl<'a> Relay<'a> {
 
     // ---- connections ------------------------------------------------------------------------------------------------
 
-    fn accepted(&mut self, way: usize, fd: Fd) {
-        if self.is_cut(way) || PAIRS_MAX <= self.pairs.len() {
+    fn accepted(&mut self, route: usize, fd: Fd) {
+        if self.is_cut(route) || PAIRS_MAX <= self.pairs.len() {
             self.driver.submit(Op::Close { fd }, token(ACCEPT));
             return;
         }
-        let number = self.pairs_made;
-        self.pairs_made = self.pairs_made.wrapping_add(1);
-        self.pairs.insert(number, Pair { way, ends: vec![End::new(fd)], ending: false });
-        let address = self.ways[way].detour.target.clone();
+        let number = self.next_pair_id;
+        self.next_pair_id = self.next_pair_id.wrapping_add(1);
+        self.pairs.insert(number, Pair { route, ends: vec![End::new(fd)], ending: false });
+        let address = self.routes[route].detour.target.clone();
         self.driver.submit(Op::Connect { address }, of_pair(DIAL, number, 0));
     }
 
@@ -204,7 +207,7 @@ impl<'a> Relay<'a> {
         (0..2).for_each(|side| self.read(number, side));
     }
 
-    /// Asks for bytes of an end.
+    /// Starts receiving from an end.
     fn read(&mut self, number: u32, side: usize) {
         let Some(pair) = self.pairs.get_mut(&number) else { return };
         let end = &mut pair.ends[side];
@@ -215,7 +218,7 @@ impl<'a> Relay<'a> {
     fn received(&mut self, number: u32, side: usize, buffer: BufferId, len: usize) {
         if let Some(pair) = self.pairs.get_mut(&number) {
             let bytes = Bytes::copy_from_slice(self.driver.received(buffer, len));
-            let shape = &self.ways[pair.way].shapes[side];
+            let shape = &self.routes[pair.route].shapes[side];
             let end = &mut pair.ends[side];
             end.transit.put(self.driver.now(), Item::Bytes(bytes), shape, &mut self.random);
             if end.transit.is_full() && end.reading == Reading::Armed {
@@ -232,10 +235,10 @@ impl<'a> Relay<'a> {
         }
     }
 
-    /// An end has closed: the other one learns of it behind all that is still on its way.
+    /// Handles a closed end. The other end sees the close after all data in transit.
     fn closed(&mut self, number: u32, side: usize) {
         let Some(pair) = self.pairs.get_mut(&number) else { return };
-        let shape = &self.ways[pair.way].shapes[side];
+        let shape = &self.routes[pair.route].shapes[side];
         let end = &mut pair.ends[side];
         (end.reading, end.ended) = (Reading::Idle, true);
         end.transit.put(self.driver.now(), Item::End, shape, &mut self.random);
@@ -253,24 +256,24 @@ impl<'a> Relay<'a> {
         }
     }
 
-    fn is_cut(&self, way: usize) -> bool {
-        self.ways[way].shapes.iter().any(|shape| shape.cut)
+    fn is_cut(&self, route: usize) -> bool {
+        self.routes[route].shapes.iter().any(|shape| shape.cut)
     }
 
     // ---- arrivals ---------------------------------------------------------------------------------------------------
 
-    /// Hands on what has arrived.
+    /// Forwards the data whose arrival time has come.
     fn deliver(&mut self) {
         let now = self.driver.now();
         let numbers: Vec<u32> = self.pairs.keys().copied().collect();
         for number in numbers {
             for side in 0..2 {
-                self.hand_on(number, side, now);
+                self.forward(number, side, now);
             }
         }
     }
 
-    fn hand_on(&mut self, number: u32, side: usize, now: Instant) {
+    fn forward(&mut self, number: u32, side: usize, now: Instant) {
         let Some(pair) = self.pairs.get_mut(&number).filter(|pair| pair.ends.len() == 2) else { return };
         if pair.ending {
             if !pair.ends.iter().any(|end| end.sending) {
@@ -278,15 +281,15 @@ impl<'a> Relay<'a> {
             }
             return;
         }
-        let way = &mut self.ways[pair.way];
-        if way.shapes[side].stall || pair.ends[1 - side].sending {
+        let route = &mut self.routes[pair.route];
+        if route.shapes[side].stall || pair.ends[1 - side].sending {
             return;
         }
         let mut parts = Vec::new();
         for item in pair.ends[side].transit.take(now) {
             match item {
                 Item::Bytes(bytes) => {
-                    way.bytes[side] += bytes.len() as u64;
+                    route.bytes[side] += bytes.len() as u64;
                     parts.push(bytes);
                 }
                 Item::End => pair.ending = true,
@@ -307,12 +310,12 @@ impl<'a> Relay<'a> {
         }
     }
 
-    /// When something arrives that could be handed on.
+    /// Returns the next arrival time of data that could be forwarded.
     fn next_arrival(&self) -> Option<Instant> {
         let mut next: Option<Instant> = None;
         for pair in self.pairs.values().filter(|pair| pair.ends.len() == 2) {
             for side in 0..2 {
-                let held = self.ways[pair.way].shapes[side].stall || pair.ends[1 - side].sending;
+                let held = self.routes[pair.route].shapes[side].stall || pair.ends[1 - side].sending;
                 if let Some(at) = pair.ends[side].transit.next().filter(|_| !held) {
                     next = Some(next.map_or(at, |next| next.min(at)));
                 }
@@ -323,19 +326,19 @@ impl<'a> Relay<'a> {
 
     // ---- control ----------------------------------------------------------------------------------------------------
 
-    /// Changes links; how many.
+    /// Sets the shape of the matching links, and returns their number.
     fn set(&mut self, pattern: &Pattern, shape: &Shape) -> usize {
         let mut changed = 0;
-        for way in &mut self.ways {
-            let (from, to) = (way.detour.from.as_str(), way.detour.to.as_str());
+        for route in &mut self.routes {
+            let (from, to) = (route.detour.from.as_str(), route.detour.to.as_str());
             for (side, (from, to)) in [(from, to), (to, from)].into_iter().enumerate() {
                 if pattern.is(from, to) {
-                    way.shapes[side] = *shape;
+                    route.shapes[side] = *shape;
                     changed += 1;
                 }
             }
         }
-        let cut = |pair: &Pair| self.ways[pair.way].shapes.iter().any(|shape| shape.cut);
+        let cut = |pair: &Pair| self.routes[pair.route].shapes.iter().any(|shape| shape.cut);
         let cut: Vec<u32> =
             self.pairs.iter().filter(|(_, pair)| cut(pair)).map(|(number, _)| *number).collect();
         cut.into_iter().for_each(|number| self.end_pair(number));
@@ -343,21 +346,21 @@ impl<'a> Relay<'a> {
     }
 
     fn links(&self) -> Vec<LinkState> {
-        let link = |(index, way): (usize, &Way), side: usize| {
-            let names = [&way.detour.from, &way.detour.to];
+        let link = |(index, route): (usize, &Route), side: usize| {
+            let names = [&route.detour.from, &route.detour.to];
             LinkState {
                 from: names[side].clone(),
                 to: names[1 - side].clone(),
-                shape: way.shapes[side],
+                shape: route.shapes[side],
                 connections: self
                     .pairs
                     .values()
-                    .filter(|pair| pair.way == index && pair.ends.len() == 2)
+                    .filter(|pair| pair.route == index && pair.ends.len() == 2)
                     .count(),
-                bytes: way.bytes[side],
+                bytes: route.bytes[side],
             }
         };
-        self.ways.iter().enumerate().flat_map(|way| [link(way, 0), link(way, 1)]).collect()
+        self.routes.iter().enumerate().flat_map(|route| [link(route, 0), link(route, 1)]).collect()
     }
 
     fn answer(&mut self, line: &str) -> Value {
@@ -368,55 +371,57 @@ impl<'a> Relay<'a> {
         }
     }
 
-    fn asker_comes(&mut self, fd: Fd) {
-        if ASKERS_MAX <= self.askers.len() {
+    fn accept_control(&mut self, fd: Fd) {
+        if CONTROL_CONNECTIONS_MAX <= self.control_connections.len() {
             self.driver.submit(Op::Close { fd }, token(ACCEPT));
             return;
         }
-        let number = self.askers_made;
-        self.askers_made = self.askers_made.wrapping_add(1);
-        self.askers.insert(number, Asker { fd, line: Vec::new(), answers: Vec::new(), sending: false });
-        self.driver.submit(Op::Receive { fd }, of_pair(ASKED, number, 0));
+        let number = self.next_control_id;
+        self.next_control_id = self.next_control_id.wrapping_add(1);
+        self.control_connections
+            .insert(number, ControlConnection { fd, line: Vec::new(), answers: Vec::new(), sending: false });
+        self.driver.submit(Op::Receive { fd }, of_pair(CONTROL_RECEIVE, number, 0));
     }
 
     fn asked(&mut self, number: u32, buffer: BufferId, len: usize) {
         let bytes = self.driver.received(buffer, len).to_vec();
         self.driver.recycle(buffer);
         for byte in bytes {
-            let Some(asker) = self.askers.get_mut(&number) else { return };
+            let Some(connection) = self.control_connections.get_mut(&number) else { return };
             match byte {
                 b'\n' => {
-                    let line = std::mem::take(&mut asker.line);
+                    let line = std::mem::take(&mut connection.line);
                     let answer = format!("{}\n", self.answer(&String::from_utf8_lossy(&line)));
-                    let asker = self.askers.get_mut(&number).expect("an answer ends no asker");
-                    asker.answers.push(Bytes::from(answer));
+                    let connection =
+                        self.control_connections.get_mut(&number).expect("an answer ends no asker");
+                    connection.answers.push(Bytes::from(answer));
                 }
-                _ if LINE_MAX <= asker.line.len() => self.asker_goes(number),
-                byte => asker.line.push(byte),
+                _ if LINE_MAX <= connection.line.len() => self.close_control(number),
+                byte => connection.line.push(byte),
             }
         }
         self.send_answers(number);
     }
 
     fn answered(&mut self, number: u32) {
-        if let Some(asker) = self.askers.get_mut(&number) {
-            asker.sending = false;
+        if let Some(connection) = self.control_connections.get_mut(&number) {
+            connection.sending = false;
         }
         self.send_answers(number);
     }
 
     fn send_answers(&mut self, number: u32) {
-        let Some(asker) = self.askers.get_mut(&number) else { return };
-        if !asker.sending && !asker.answers.is_empty() {
-            asker.sending = true;
-            let parts = std::mem::take(&mut asker.answers);
-            self.driver.submit(Op::Send { fd: asker.fd, parts }, of_pair(ANSWERED, number, 0));
+        let Some(connection) = self.control_connections.get_mut(&number) else { return };
+        if !connection.sending && !connection.answers.is_empty() {
+            connection.sending = true;
+            let parts = std::mem::take(&mut connection.answers);
+            self.driver.submit(Op::Send { fd: connection.fd, parts }, of_pair(CONTROL_SEND, number, 0));
         }
     }
 
-    fn asker_goes(&mut self, number: u32) {
-        if let Some(asker) = self.askers.remove(&number) {
-            self.driver.submit(Op::Close { fd: asker.fd }, token(CONTROL));
+    fn close_control(&mut self, number: u32) {
+        if let Some(connection) = self.control_connections.remove(&number) {
+            self.driver.submit(Op::Close { fd: connection.fd }, token(CONTROL));
         }
     }
 }

@@ -1,30 +1,33 @@
-//! What a directed link does to the bytes on it.
+//! The network conditions of a directed link.
 
 use quorate_runtime::config::units;
 use std::time::Duration;
 
-/// A link's behaviour. What is not said is as if nobody stood between.
+/// A link's behaviour. The default passes bytes through unchanged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Shape {
-    /// Bytes arrive so much later.
+    /// The one-way delay.
     pub latency: Duration,
-    /// The latency of each piece lies so much below or above, evenly; bytes stay in order, so a late piece holds back what follows.
+    /// Each chunk's latency varies uniformly by up to this much in either direction. Bytes stay in order, so
+    /// a late chunk holds back those after it.
     pub jitter: Duration,
-    /// Bytes a second at most.
+    /// The maximum rate in bytes per second.
     pub bandwidth: Option<u64>,
-    /// Nothing arrives, and nobody is told: what a network does that drops every packet. Set again without it, all arrives.
+    /// Holds all bytes silently, like a network that drops every packet. They are delivered once the stall is
+    /// cleared.
     pub stall: bool,
-    /// Connections end, and new ones are refused. It ends both directions: a connection has two or none.
+    /// Closes connections and refuses new ones. This always affects both directions.
     pub cut: bool,
-    /// Bits that are flipped in a million bytes.
+    /// The number of bit flips per million bytes.
     pub flips: u32,
 }
 
-/// What may be late at most.
+/// The maximum latency and jitter.
 const LATENCY_MAX: Duration = Duration::from_secs(60);
 
 impl Shape {
-    /// Reads words with commas between them, such as `latency=50ms,jitter=50ms,bandwidth=1MiB`, `stall`, `cut`, `flips=10` or `clear`.
+    /// Parses comma-separated settings, such as `latency=50ms,jitter=50ms,bandwidth=1MiB`, `stall`, `cut`,
+    /// `flips=10` or `clear`.
     pub fn parse(text: &str) -> Result<Shape, String> {
         let mut shape = Shape::default();
         for word in text.split(',').map(str::trim) {
@@ -96,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_with_what_would_do() {
+    fn an_invalid_shape_is_refused_with_a_hint() {
         for text in
             ["", "fast", "latency", "latency=5", "latency=61s", "bandwidth=0", "flips=2000000", "cut=1"]
         {

@@ -1,4 +1,4 @@
-//! The proxy between real sockets.
+//! Tests the proxy with real sockets.
 
 use super::control::ask;
 use super::{Pattern, ProxyPort, Relay, RelayOptions, Shape};
@@ -14,7 +14,7 @@ use std::sync::mpsc::channel;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// A proxy on a thread, between whoever dials and `target`.
+/// A proxy that runs on a thread and forwards to `target`.
 struct Proxy {
     listen: String,
     control: String,
@@ -59,7 +59,7 @@ impl Drop for Proxy {
     }
 }
 
-/// Sends back what it gets, on every connection.
+/// Starts an echo server.
 fn echo() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -92,7 +92,7 @@ fn round_trip(stream: &mut TcpStream) -> Duration {
     begun.elapsed()
 }
 
-/// Whether something arrives within a moment; only for what must not arrive while a link is stalled.
+/// Whether nothing arrives for a short while. Use it only to check a stalled link.
 fn is_silent(stream: &mut TcpStream) -> bool {
     stream.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
     let silent = stream.read(&mut [0; 4]).is_err();
@@ -166,14 +166,14 @@ fn a_cut_link_ends_connections_and_refuses_new_ones_until_it_is_mended() {
 }
 
 #[test]
-fn nobody_behind_the_port_ends_the_connection() {
+fn an_unreachable_target_closes_the_connection() {
     let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
     let proxy = Proxy::start(&closed, "clear");
     assert!(matches!(dial(&proxy).read(&mut [0; 4]), Ok(0) | Err(_)));
 }
 
 #[test]
-fn nonsense_is_answered_and_a_line_without_end_ends_its_connection() {
+fn a_bad_request_gets_an_error_and_an_overlong_line_closes_the_connection() {
     let proxy = Proxy::start(&echo(), "clear");
     let answer = ask(&proxy.control, "set 2>1 wobbly").unwrap();
     assert!(answer["error"].as_str().unwrap().contains("wobbly"));

@@ -1,4 +1,4 @@
-//! One direction of one connection: bytes on their way, each piece with the time at which it arrives.
+//! Queues the bytes in transit in one direction of a connection, each chunk with its arrival time.
 
 use super::shape::Shape;
 use bytes::{Bytes, BytesMut};
@@ -6,9 +6,10 @@ use quorate_core::base::{Instant, Prng};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Bytes on their way at most; then the sender is not read from. A gigabit for 32 ms.
+/// The maximum bytes in transit, beyond which the sender is not read. It equals 32 ms at one gigabit per
+/// second.
 pub const TRANSIT_BYTES_MAX: usize = 4 << 20;
-/// Pieces that are handed on together.
+/// The maximum number of chunks forwarded together.
 const ITEMS_MAX: usize = 64;
 
 /// An item that a link delivers to the receiver.
@@ -20,19 +21,19 @@ pub enum Item {
     End,
 }
 
-/// What is on its way, in order.
+/// The items in transit, in order.
 #[derive(Default)]
 pub struct Transit {
     queue: VecDeque<(Instant, Item)>,
     held: usize,
-    /// When the last piece arrives.
+    /// When the last chunk arrives.
     last: Instant,
-    /// When the line is free again, where its bandwidth is bounded.
+    /// When the link is free again, if its bandwidth is limited.
     free: Instant,
 }
 
 impl Transit {
-    /// A piece is sent now.
+    /// Queues an item that is sent now.
     pub fn put(&mut self, now: Instant, item: Item, shape: &Shape, random: &mut Prng) {
         let mut leaves = now;
         let item = match item {
@@ -51,7 +52,7 @@ impl Transit {
         self.queue.push_back((self.last, item));
     }
 
-    /// What has arrived: at most so much that one send is of a sensible size.
+    /// Removes the items that have arrived, up to a sensible size for one send.
     pub fn take(&mut self, now: Instant) -> Vec<Item> {
         let due = self.queue.iter().take(ITEMS_MAX).take_while(|(at, _)| *at <= now).count();
         let items: Vec<Item> = self.queue.drain(..due).map(|(_, item)| item).collect();
@@ -63,17 +64,17 @@ impl Transit {
         items
     }
 
-    /// When the next piece arrives.
+    /// Returns when the next item arrives.
     pub fn next(&self) -> Option<Instant> {
         self.queue.front().map(|(at, _)| *at)
     }
 
-    /// No more may be taken in.
+    /// Whether reading from the sender must stop.
     pub fn is_full(&self) -> bool {
         TRANSIT_BYTES_MAX <= self.held
     }
 
-    /// More may be taken in again.
+    /// Whether reading from the sender may resume.
     pub fn has_space(&self) -> bool {
         self.held <= TRANSIT_BYTES_MAX / 2
     }
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_arrive_within_their_jitter_and_in_order() {
+    fn chunks_arrive_within_their_jitter_and_in_order() {
         let (mut transit, mut random) = (Transit::default(), Prng::from_seed(1));
         let wild = shape("latency=50ms,jitter=50ms");
         let mut latest = 0;
@@ -141,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn bandwidth_spaces_pieces_out() {
+    fn bandwidth_spaces_chunks_out() {
         let (mut transit, mut random) = (Transit::default(), Prng::from_seed(1));
         let slow = shape("bandwidth=1000B,latency=1ms");
         (0..3).for_each(|_| transit.put(Instant(5 * MS), item(100), &slow, &mut random));

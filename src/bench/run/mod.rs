@@ -1,4 +1,5 @@
-//! A whole bench: make a cluster or take endpoints, measure the machine, the load and the limit, and put the result together.
+//! Runs a whole bench: starts a cluster or uses given endpoints, measures the machine, the load and the
+//! hardware baseline, and builds the report.
 
 pub(crate) mod faults;
 mod options;
@@ -36,7 +37,7 @@ use watch::{Killer, Usage, Watch};
 
 use std::time::SystemTime;
 
-/// Under this durability nothing need be on a disk.
+/// The durability setting that needs no disk.
 const VOLATILE: &str = "none";
 
 /// Without `--preload always`, no more than this is preloaded: a large `--keys` must not fill a server.
@@ -44,19 +45,19 @@ const PRELOAD_BYTES_MAX: u64 = 1 << 30;
 /// Roughly what a key takes in a server's memory, besides its value.
 const KEY_BYTES: u64 = 100;
 
-/// What is to be loaded.
+/// The servers to put under load.
 #[derive(Clone, Debug)]
 pub(crate) enum Target {
-    /// Servers that run already, ours or not.
+    /// Servers that are already running, Quorate or others.
     Endpoints {
         /// The servers' addresses.
         endpoints: Vec<String>,
         /// Their processes, if they run on this machine and their CPU time is wanted.
         processes: Vec<u32>,
     },
-    /// A cluster for the length of the bench.
+    /// A local cluster for the duration of the bench.
     Local {
-        /// The protocol of its group, for the report; `set` makes it so.
+        /// The protocol's name, for the report. It is `set` that selects it.
         protocol: String,
         /// The number of nodes.
         nodes: usize,
@@ -68,16 +69,16 @@ pub(crate) enum Target {
         spread: bool,
         /// Further settings of the nodes, `KEY=VALUE`.
         set: Vec<String>,
-        /// How every link between them behaves.
+        /// The shape of every link between the nodes.
         wan: Option<Shape>,
         /// Send the load through a native client.
         native: bool,
-        /// As many nodes as the group endures, the primary among them, play this attack in the second third of the measured time.
+        /// The attack that `f` nodes, including the primary, run in the middle third of the measured time.
         attack: Option<String>,
     },
 }
 
-/// A result, and what it was made from.
+/// A report and its raw measurements.
 pub struct Outcome {
     /// The summary that is printed as text or JSON.
     pub report: Report,
@@ -87,13 +88,14 @@ pub struct Outcome {
     pub started: SystemTime,
 }
 
-/// Makes the driver of a load that is a native client itself: behind its socket every node is asked, on the load's own thread.
+/// Creates a driver that embeds a native client. Commands sent to its socket go to every node, from the
+/// load's own thread.
 pub type AsNative = fn(&NativeClient) -> Result<Box<dyn Driver>, LoadError>;
 
-/// A running cluster, given servers or the bare machine, which can take one load after another.
+/// A running cluster, given servers or the hardware baseline, which can take one load after another.
 pub(super) struct Testbed {
     options: Options,
-    under: Under,
+    under: SystemUnderTest,
     groups: Option<TopologyReport>,
     /// Whether the next load writes every key first.
     preload: bool,
@@ -101,11 +103,11 @@ pub(super) struct Testbed {
     host: Option<Host>,
 }
 
-/// What is under load, for as long as it is.
+/// The system under load.
 #[derive(Default)]
-struct Under {
+struct SystemUnderTest {
     endpoints: Vec<String>,
-    /// All nodes that never lie, loaded or not: what was written is read back through each.
+    /// All nodes that never attack, whether loaded or not. Written keys are read back through them.
     all: Vec<String>,
     processes: Vec<u32>,
     leader: Option<u32>,
@@ -146,7 +148,8 @@ pub(super) fn run(
     Ok(outcome)
 }
 
-/// Loads the bare machine in a closed loop, and then at the rate that the nodes are offered, if there is one.
+/// Loads the hardware baseline in a closed loop, and then at the rate that the nodes are offered, if there is
+/// one.
 fn measure_limit(
     options: &Options,
     observer: &mut dyn Observer,
@@ -166,7 +169,7 @@ impl Testbed {
             None => options.preloads()?,
         };
         process::sharpen_timers();
-        let mut under = Under::start(options, observer)?;
+        let mut under = SystemUnderTest::start(options, observer)?;
         let groups = under.prepare_groups(options, observer)?;
         if let Some(script) = &options.script {
             Upkeep::open(&under.all, options.user.as_deref(), &options.plan)?.set_up(script)?;
@@ -175,11 +178,11 @@ impl Testbed {
         Ok(Testbed { options: options.clone(), under, groups, preload, host: None })
     }
 
-    /// Starts the bare machine, which takes the same load with writes only.
+    /// Starts the hardware baseline, which takes the same load with writes only.
     pub fn baseline(options: &Options) -> Result<Testbed, LoadError> {
         let mut plan = Plan { read_percent: 0, password: None, etcd: false, ..options.plan.clone() };
         if let Target::Local { native: true, .. } = options.target {
-            // What a native client is asked on all of its connections it passes on in one stream.
+            // A native client merges the commands of all its connections into one stream.
             plan.in_flight = IN_FLIGHT_MAX.min(plan.connections * plan.in_flight);
             plan.connections = 1;
         }
@@ -197,8 +200,13 @@ impl Testbed {
             Baseline::start(&BaselineOptions { program, dir, nodes, pbft, durable, command_bytes })?;
         let (endpoints, processes) = (vec![baseline.endpoint().to_string()], baseline.processes());
         let target = Target::Endpoints { endpoints: endpoints.clone(), processes: processes.clone() };
-        let under =
-            Under { endpoints, processes, _baseline: Some(baseline), place: Some(place), ..Under::default() };
+        let under = SystemUnderTest {
+            endpoints,
+            processes,
+            _baseline: Some(baseline),
+            place: Some(place),
+            ..SystemUnderTest::default()
+        };
         let options = options.for_baseline(plan, target);
         Ok(Testbed { options, under, groups: None, preload: false, host: None })
     }
@@ -355,20 +363,20 @@ fn with_details(mut report: Report, plan: &Plan, details: &Details, options: &Op
 }
 
 impl Outcome {
-    /// The report for people, with what the nodes have said.
+    /// Returns the report as text, including the nodes' own measurements.
     pub fn to_text(&self) -> String {
         let details = &self.measured.recorder.details;
         let rows = [details.rows(self.report.topology.is_none()), details.thread_rows()].concat();
         self.report.to_text() + &crate::report::table(&rows)
     }
 
-    /// The same for programs.
+    /// Returns the same as JSON.
     pub fn to_json(&self) -> serde_json::Value {
         self.measured.recorder.details.added_to(self.report.to_json())
     }
 }
 
-impl Under {
+impl SystemUnderTest {
     /// The baseline of `--limit` and the native client speak plaintext.
     fn tls(&self) -> Option<Connector> {
         let is_plain = self._baseline.is_some() || self.cluster.as_ref().and_then(Cluster::native).is_some();
@@ -391,14 +399,14 @@ impl Under {
         Ok(())
     }
 
-    fn start(options: &Options, observer: &dyn Observer) -> Result<Under, LoadError> {
+    fn start(options: &Options, observer: &dyn Observer) -> Result<SystemUnderTest, LoadError> {
         let topology = options.topology;
         match &options.target {
-            Target::Endpoints { endpoints, processes } => Ok(Under {
+            Target::Endpoints { endpoints, processes } => Ok(SystemUnderTest {
                 endpoints: endpoints.clone(),
                 all: endpoints.clone(),
                 processes: processes.clone(),
-                ..Under::default()
+                ..SystemUnderTest::default()
             }),
             Target::Local { protocol: _, nodes, durability, spin, spread, set, wan, native, attack } => {
                 let place = Place::choose(options.dir.as_deref(), durability == VOLATILE)?;
@@ -422,7 +430,7 @@ impl Under {
                 let leader_process = processes[leader];
                 let mut all = endpoints.clone();
                 endpoints.truncate(nodes / topology.region_count());
-                // All are known, for when the leader is gone; the first is where everybody goes at first.
+                // The load starts at the leader, and keeps the other endpoints in case it fails.
                 endpoints.swap(0, leader);
                 if !spread && options.kill_leader_at.is_none() && !options.is_leaderless() {
                     endpoints.truncate(1);
@@ -438,7 +446,7 @@ impl Under {
                 if let Some(native) = cluster.native() {
                     endpoints = vec![native.listen.display().to_string()];
                 }
-                Ok(Under {
+                Ok(SystemUnderTest {
                     endpoints,
                     all,
                     processes,
@@ -528,7 +536,7 @@ impl Under {
 }
 
 impl Options {
-    /// Those of the local cluster's protocol.
+    /// Returns the capabilities of the local cluster's protocol.
     pub(super) fn capabilities(&self) -> Option<Capabilities> {
         let Target::Local { protocol, .. } = &self.target else { return None };
         ProtocolKind::named(protocol).map(ProtocolKind::capabilities)
@@ -555,7 +563,7 @@ impl Options {
 
     fn nodes(&self) -> usize {
         match &self.target {
-            // What a bare machine of nobody in particular has.
+            // The size of the baseline for servers that are not local.
             Target::Endpoints { endpoints, processes } => endpoints.len().max(processes.len()),
             Target::Local { nodes, .. } => *nodes,
         }

@@ -24,13 +24,13 @@ pub(crate) struct Options {
     pub target: Target,
     /// Where local nodes write; `None` for the first real disk.
     pub dir: Option<PathBuf>,
-    /// Measure the bare machine too.
+    /// Whether to measure the hardware baseline too.
     pub limit: bool,
     /// Kill the leader this long after the start of the measured time.
     pub kill_leader_at: Option<Duration>,
-    /// A witness hears of every operation, and in the end every key is read back.
+    /// Whether to record every operation and read every key back at the end.
     pub verify: bool,
-    /// The program of local nodes; ours unless another build is compared.
+    /// The binary for local nodes. `None` means the current one.
     pub program: Option<PathBuf>,
     /// The command line, which the report quotes.
     pub command: String,

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
-/// What the measured time has cost.
+/// The CPU time and memory used during the measured time.
 pub(super) struct Usage {
     pub nodes: Option<Duration>,
     load: Duration,
@@ -35,23 +35,24 @@ pub(super) struct Killer {
 }
 
 impl Killer {
-    /// From a thread of its own: the load must not wait.
+    /// Kills from a separate thread, so that the load does not wait.
     fn arm(&mut self) {
         let (Some(after), Some(leader)) = (self.armed.take(), self.leader) else { return };
         let killed_at: Arc<AtomicU64> = self.killed_at.clone();
         std::thread::spawn(move || {
             std::thread::sleep(after);
-            // Before the signal: a node does nothing after it, and something may be answered between the two.
+            // Store the time before the signal. The node does nothing after the signal, but a reply may
+            // arrive between the two steps.
             killed_at.store(clock::monotonic().0, Ordering::Relaxed);
             process::kill(leader);
         });
     }
 }
 
-/// Looks at CPU times and memory when phases change, and passes everything on.
+/// An observer that samples CPU times and memory when the phase changes, and forwards every call.
 pub(super) struct Watch<'a> {
     processes: Vec<u32>,
-    /// Where each process and the load stood when measuring began. A process that is killed keeps what it had last.
+    /// Each process's CPU time when measuring began. A process that is killed keeps its last value.
     begun: Vec<Option<Duration>>,
     ended: Vec<Option<Duration>>,
     load: (Duration, Duration),

@@ -19,7 +19,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// The histograms of a day.
+/// Large enough for the histograms of a day-long run.
 const LINE_BYTES_MAX: u64 = 1 << 30;
 
 struct Connection(BufReader<Box<dyn Stream>>);

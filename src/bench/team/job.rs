@@ -37,7 +37,7 @@ pub(super) enum Update {
     Ready,
     Rate(u64),
     Done(Part),
-    /// With the exit code.
+    /// The exit code and the message.
     Failed(u8, String),
 }
 
@@ -89,7 +89,7 @@ impl Observer for Relay<'_> {
 }
 
 impl Job {
-    /// Share number `at` of `size`.
+    /// Returns share number `at` of `size` equal shares of a load.
     pub fn share(setup: Setup, plan: &Plan, endpoints: &[String], at: usize, size: usize) -> Job {
         let part = |whole: usize| whole * (at + 1) / size - whole * at / size;
         let Setup { mix, arrivals, is_bound, relaxed_order, .. } = setup;
@@ -114,7 +114,7 @@ impl Job {
         }
     }
 
-    /// What an agent must know before it runs a job.
+    /// Validates a job that an agent has received.
     pub fn check(&self) -> Result<(), String> {
         let has_keys =
             self.mix.is_none_or(|mix| !mix.has_regions() || crate::workload::mix::REGIONS <= self.plan.keys);

@@ -21,7 +21,7 @@ pub(crate) const THREADS_MAX: usize = 256;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Team {
-    /// Of each agent, or without agents of this process.
+    /// The number of generator threads on each agent, or in this process if there are no agents.
     pub threads: usize,
     pub agents: Vec<String>,
     pub token: Option<Token>,
@@ -30,7 +30,7 @@ pub(crate) struct Team {
 }
 
 struct State {
-    /// The last of each generator.
+    /// The latest update from each generator.
     updates: Vec<Option<Update>>,
     /// True while the load runs, and false once it has ended.
     may_run: Option<bool>,

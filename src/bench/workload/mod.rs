@@ -1,4 +1,5 @@
-//! The commands of a load: which key, read or write, and their bytes. A command is a template with its key written over.
+//! Draws the commands of a load and encodes them. Each command is a copy of a template with the key filled
+//! in.
 
 pub(crate) mod mix;
 pub(crate) mod script;
@@ -10,18 +11,18 @@ use mix::{BULK_KEYS, Kind, Mix, Mixer, REGIONS};
 use quorate_core::base::Prng;
 use script::{Script, Values};
 
-/// What keys begin with, unless a load needs keys of its own.
+/// The default key prefix.
 pub const KEY_PREFIX: &str = "key:";
-/// Digits of a key behind its prefix.
+/// The number of digits after a key's prefix.
 const KEY_DIGITS: usize = 12;
-/// As YCSB; closer to one means more skew.
+/// The exponent that YCSB uses. Closer to one means more skew.
 const ZIPF_EXPONENT: f64 = 0.99;
-/// Bytes of a value that differ from command to command.
+/// The number of bytes in a value that differ between writes.
 pub const FRESH_BYTES: usize = 8;
 /// Where the key's length begins in a template.
 const ARGUMENTS_AT: usize = b"*3\r\n$3\r\nSET\r\n".len();
 
-/// What a command asks: enough to hold its answer against.
+/// Describes a command well enough to check its reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Asked {
     /// The number of the key.
@@ -56,7 +57,7 @@ impl Step {
     }
 }
 
-/// Draws commands and writes them down.
+/// Draws and encodes commands.
 pub struct Workload {
     key_prefix: String,
     /// Key number `n` belongs to group `n % infixes.len()`, and has that group's infix before its digits.
@@ -81,7 +82,7 @@ struct Template {
 }
 
 impl Workload {
-    /// The commands of a plan. `stream` makes several generators of one plan differ.
+    /// Creates the workload of a plan. Generators with a different `stream` draw different commands.
     pub fn new(plan: &Plan, stream: u64) -> Workload {
         Workload::over_groups(plan, stream, &[])
     }
@@ -174,7 +175,7 @@ impl Workload {
         }
     }
 
-    /// Appends an `MGET` or `MSET`, and returns what it asks of its first key.
+    /// Appends an `MGET` or `MSET`, and returns the description for its first key.
     fn encode_bulk(&mut self, first: u64, read: bool, out: &mut BytesMut) -> Asked {
         const _: () = assert!(BULK_KEYS == 16, "the heads below state it");
         let mixer = self.mixer.as_ref().expect("only named workloads have bulk operations");
@@ -190,7 +191,7 @@ impl Workload {
         Asked { key: first, write: (!read).then_some(self.count) }
     }
 
-    /// Appends the next command; what it asks.
+    /// Appends the next command, and returns its description.
     pub fn write(&mut self, out: &mut BytesMut) -> Asked {
         let key = self.keys.draw(&mut self.random);
         self.command(key, out)
@@ -239,7 +240,7 @@ impl Workload {
         Asked { key, write: Some(self.count) }
     }
 
-    /// Hands the next write over, key and value, to whoever has another way of writing it down.
+    /// Draws the next write and passes its key and value to `write`, for protocols other than RESP.
     pub fn put(&mut self, write: impl FnOnce(&[u8], &[u8])) -> Asked {
         let key = self.keys.draw(&mut self.random);
         self.count += 1;
@@ -248,7 +249,7 @@ impl Workload {
         Asked { key, write: Some(self.count) }
     }
 
-    /// Bytes of a key.
+    /// Returns the size of a key in bytes.
     pub fn key_bytes(&self) -> usize {
         self.key_prefix.len() + self.infixes[0].len() + KEY_DIGITS
     }
@@ -264,7 +265,7 @@ impl Workload {
         out.put_slice(&self.get.bytes);
     }
 
-    /// The bytes by which one write's value differs from all others'.
+    /// Returns the bytes that make one write's value unique.
     pub fn fresh(write: u64) -> [u8; FRESH_BYTES] {
         // One letter for each of the eight lowest nibbles.
         let halves = write & 0xffff | (write & 0xffff_0000) << 16;
@@ -272,8 +273,8 @@ impl Workload {
         (((bytes | bytes << 4) & 0x0f0f_0f0f_0f0f_0f0f) + u64::from_le_bytes([b'a'; 8])).to_le_bytes()
     }
 
-    /// What of a value tells its write: the fresh bytes, if all others are as they were written; else the whole value, which no write
-    /// of ours has.
+    /// Returns the part of a value that identifies its write. That is the unique bytes if the rest is intact.
+    /// Otherwise it is the whole value, which matches no write of this load.
     pub fn recorded_value<'a>(&self, value: &'a [u8]) -> &'a [u8] {
         let written = self.set.value();
         let is_ours =
@@ -281,7 +282,7 @@ impl Workload {
         if is_ours { &value[..self.set.fresh] } else { value }
     }
 
-    /// Bytes of a write.
+    /// Returns the encoded size of a write in bytes.
     pub fn write_bytes(&self) -> usize {
         self.set.bytes.len()
     }
@@ -321,12 +322,12 @@ impl Template {
         self.bytes[self.fresh_at..self.fresh_at + self.fresh].copy_from_slice(&fresh[..self.fresh]);
     }
 
-    /// The key, whose prefix has that many bytes.
+    /// Returns the key, given the length of its prefix.
     fn key(&self, prefix: usize) -> &[u8] {
         &self.bytes[self.key_at - prefix..self.key_at + KEY_DIGITS]
     }
 
-    /// The value of a write, fresh bytes and others.
+    /// Returns the whole value of a write.
     fn value(&self) -> &[u8] {
         &self.bytes[self.fresh_at..self.bytes.len() - 2]
     }
@@ -376,7 +377,7 @@ impl Zipf {
         Zipf { count, alpha, zeta, eta }
     }
 
-    /// A key by its rank. Popular keys do not lie side by side.
+    /// Draws a rank and maps it to a key, so that popular keys are not adjacent.
     pub fn scattered(&self, random: &mut Prng) -> u64 {
         Prng::from_seed(self.rank(random)).below(self.count)
     }
@@ -455,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_tells_its_write_and_only_whole() {
+    fn only_an_intact_value_identifies_its_write() {
         let plan = plan(Distribution::Uniform, 0);
         let mut workload = Workload::new(&plan, 0);
         let mut out = BytesMut::new();

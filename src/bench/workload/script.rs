@@ -21,7 +21,7 @@ const VOCABULARY: f64 = 30_000.0;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Script {
-    /// The file, for agents.
+    /// The text of the file, to send to agents.
     pub text: String,
     pub name: String,
     pub setup: Vec<Template>,
@@ -54,9 +54,9 @@ pub(crate) enum Segment {
     Number,
     Vector,
     Query,
-    /// The key's number, modulo the first and plus the second.
+    /// The key's number modulo the first field, plus the second.
     Id(u64, u64),
-    /// So many random words.
+    /// This many random words.
     Words(usize),
 }
 
@@ -104,7 +104,7 @@ fn list<'a>(table: &'a Table, key: &str) -> &'a [Value] {
 }
 
 impl Script {
-    /// A built-in one, or else the file with this name.
+    /// Returns the built-in script with this name, or else reads the file.
     pub fn find(name: &str) -> Result<Script, String> {
         if let Some((_, text)) = BUILT_IN.iter().find(|it| it.0.eq_ignore_ascii_case(name)) {
             return Script::parse(text);

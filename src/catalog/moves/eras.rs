@@ -1,7 +1,10 @@
-//! Moves of the classes whose core has fixed members and keys (`Capabilities::changes_keys_by_era`).
+//! Changes the members of classes whose consensus core has fixed members and keys
+//! (`Capabilities::changes_keys_by_era`). Such a class restarts its groups in a new *era*, as for a protocol
+//! switch.
 //!
-//! The version that gives such a class its target also begins an era with those members. The old members seal the log, those that stay
-//! continue from the sealed state, and a new one fetches it. A move changes one member, so at least 2f holders of that state stay.
+//! The version that gives such a class its target also begins an era with those members. The old members stop
+//! the log at a final slot, those that stay continue from the state at that slot, and a new member fetches
+//! it. A move changes one member, so at least 2f holders of that state stay.
 
 use super::MoveError;
 use crate::regions::Regions;
@@ -10,7 +13,7 @@ use crate::{Catalog, Class, Configuration, Placement};
 use quorate_core::base::{NodeId, NodeSet};
 
 impl Class {
-    /// Whether its protocol counts regions, or the one that it is switching from.
+    /// Whether the quorums of its protocol, or of the one that it is switching from, consist of regions.
     pub fn counts_regions(&self) -> bool {
         self.protocol.capabilities().needs_regions()
             || self.era.previous.as_deref().is_some_and(Class::counts_regions)
@@ -25,8 +28,9 @@ impl Class {
 }
 
 impl Catalog {
-    /// Why `class` could not seal its log, or not serve afterwards, with only the nodes in `answering`. `None` also if neither era
-    /// counts regions. Ask it of the version that begins the move or the switch, because a sealed log never opens again.
+    /// Explains why `class` could not stop its log, or not serve afterwards, with only the nodes in
+    /// `answering`. `None` if it could, or if neither era's quorums consist of regions. Call it on the
+    /// version that begins the move or the switch, because a stopped log never reopens.
     pub fn era_shortage(&self, class: &Class, answering: NodeSet) -> Option<String> {
         let previous = class.era.previous.as_deref()?;
         let shortage = |class: &Class, which: &str| {

@@ -157,7 +157,8 @@ fn the_members_before_an_addition_do_not_count_as_its_reversal() {
     assert_eq!([&initial, &learning, &last].map(|now| target.is_reached_by(now)), [false, false, true]);
 }
 
-/// Takes a group of `rules` to its current members. Returns whether the group forgets the sessions of position 3 then.
+/// Reconfigures a group of `rules` to its current members. Returns whether the group then forgets the
+/// sessions of position 3.
 fn forgets_third(state: &mut Members, catalog: &Catalog) -> bool {
     let membership = placement(catalog, "rules").current.membership(catalog.named("rules").unwrap());
     let slot = Slot(membership.epoch);

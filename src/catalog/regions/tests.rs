@@ -1,4 +1,4 @@
-//! Placing classes by region, keeping them there, and the bytes of both.
+//! Tests of placing classes by region, of keeping them there during moves, and of the encoding of regions.
 
 use super::*;
 use crate::Class;

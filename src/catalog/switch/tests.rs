@@ -1,4 +1,4 @@
-//! The versions of a switch, what is refused, and the bytes of an era.
+//! Tests of protocol switches: the catalog versions, the refusals, and the encoding of an era.
 
 use super::*;
 use crate::Definition;

@@ -79,7 +79,7 @@ impl<'a> Deployed<'a> {
             self.positions.iter().map(|position| self.old.addresses[position].clone()).collect();
     }
 
-    /// What applications must change, if the new cluster `has_tls` or not.
+    /// Returns warnings about what applications must change for the new cluster.
     pub fn warnings(&self, has_tls: bool) -> impl Iterator<Item = String> {
         let all = [
             (

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 /// In the data directory of a node that lacks its data. It holds a [`Pending`].
 const PENDING: &str = "restore.pending";
-/// What an interrupted command may have left, with the directories of further shards.
+/// The directories that an interrupted command may have left. Those of further shards add a suffix.
 const WRITTEN: [&str; 5] = ["snapshots", "restoring", "values", "wal", "headers"];
 
 #[derive(Args, Debug)]

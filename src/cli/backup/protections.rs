@@ -1,4 +1,4 @@
-//! [`Protections`]: what has protected an old cluster. A new one keeps each, unless a flag gives it up.
+//! [`Protections`]: the old cluster's security measures, such as TLS, passwords and regions. A restored cluster keeps each unless a flag gives it up.
 
 use crate::exit::Failure;
 use crate::init::Layout;
@@ -37,7 +37,8 @@ pub(super) struct Protections {
 }
 
 impl Protections {
-    /// If the old cluster's users are lost, nothing tells whom they kept out. So only a password lets anybody in.
+    /// If the old cluster's users are lost, its access rules are unknown, so the new cluster requires a
+    /// password.
     pub fn new(args: &ProtectionArgs, locations: &Locations, lacks_users: bool) -> Protections {
         let (old, has_regions) = (locations.deployment(), locations.has_regions() && !args.without_regions);
         let settings = Vec::from_iter(old.protections());

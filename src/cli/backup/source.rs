@@ -85,7 +85,7 @@ impl SourceArgs {
         )
     }
 
-    /// Of a continuous backup, the file has only the groups that are wanted.
+    /// Opens the backup. A continuous backup is extracted into a file with only the wanted groups.
     pub fn open(
         &self,
         (moment, near): (MomentArgs, &Path),

@@ -12,11 +12,10 @@ pub struct CompletionsArgs {
     shell: clap_complete::Shell,
 }
 
-/// Runs the command.
 pub fn run(args: &CompletionsArgs) -> Result<(), Failure> {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "quorate", &mut script);
-    // A closed pipe is no error of ours.
+    // A closed pipe is not an error.
     let _ = std::io::stdout().lock().write_all(&script);
     Ok(())
 }

@@ -178,7 +178,7 @@ enum Command {
     Version,
 }
 
-/// Parses the command line, does what it says, and ends the process.
+/// Parses the command line, runs the subcommand and returns the exit code.
 pub fn main() -> std::process::ExitCode {
     panic::install();
     let cli = match Cli::from_args(std::env::args_os()) {
@@ -190,7 +190,7 @@ pub fn main() -> std::process::ExitCode {
             return Exit::Usage.into();
         }
         Err(error) => {
-            // Help and version come here too, and are no error. Nothing helps when even this cannot be printed.
+            // Help and version also arrive here, and are not errors. A failure to print cannot be reported.
             let _ = error.print();
             return if error.use_stderr() { Exit::Usage } else { Exit::Ok }.into();
         }
@@ -267,7 +267,7 @@ impl Cli {
         }
     }
 
-    /// Why a process ended stands at the end of its log lines: it is JSON where they are.
+    /// Returns the format for a fatal error. The error follows the log lines, so it is JSON if they are.
     fn output_of_errors(&self) -> Output {
         let logs_json = match &self.command {
             Command::Start(args) => args.logs_json(),
@@ -302,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_contradicts_itself_nowhere() {
+    fn the_command_line_definition_is_consistent() {
         Cli::command().debug_assert();
     }
 

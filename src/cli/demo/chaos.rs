@@ -37,7 +37,7 @@ pub(super) fn parse_period(text: &str) -> Result<Duration, String> {
     period.ok_or_else(|| format!("{text:?} is not a duration from 1s to 1h; write it like 12s"))
 }
 
-/// A fault must leave a quorum.
+/// Checks that the cluster keeps a quorum during a fault.
 pub(super) fn check(layout: &Layout) -> Result<(), Failure> {
     if layout.nodes.len() < 3 || layout.faulty == Some(0) {
         let why = "--chaos needs a cluster that tolerates a fault; use at least 3 nodes, or 4 with a Byzantine-tolerant protocol";

@@ -21,7 +21,7 @@ use serde_json::json;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// How often the change may lose its compare-and-set.
+/// The maximum number of compare-and-set attempts for a change.
 const ATTEMPTS_MAX: usize = 32;
 const BUFFER_BYTES_MIN: u64 = 1 << 20;
 const POLL_PAUSE: Duration = Duration::from_millis(250);
@@ -112,7 +112,8 @@ fn default_plan() -> Plan {
 }
 
 impl StartArgs {
-    /// What is not given stays as it is in the `running` plan, or in a `stopped` one with the same destination.
+    /// Builds the plan. Settings that are not given keep their values from the `running` plan, or from a
+    /// `stopped` one with the same destination.
     fn plan(&self, running: Option<&Plan>, stopped: Option<Plan>) -> Result<Plan, Failure> {
         let absolute = |path: &std::path::Path| {
             std::path::absolute(path).map_err(|error| Failure::io(path, "resolve the path", &error))
@@ -154,7 +155,8 @@ impl StartArgs {
     }
 }
 
-/// The plan that was stopped last. It is not signed, so a majority must name the same.
+/// Returns the plan that was stopped last. It is not signed, so a majority of the nodes must report the same
+/// one.
 fn stopped_plan(addresses: &[String]) -> Result<Option<Plan>, Failure> {
     let plans = Vec::from_iter(statuses(addresses)?.into_iter().filter_map(|(_, it)| it.stopped_plan));
     let has_majority =
@@ -229,7 +231,7 @@ fn start(args: &StartArgs, target: &Target<'_>, token: Token, output: Output) ->
     Ok(())
 }
 
-/// Waits until the backup has every write that was acknowledged so far. The error says why it has not.
+/// Waits until the backup has every write that was acknowledged so far. The error says why it does not.
 fn flush(addresses: &[String], (access, token): (&AccessArgs, &Token), output: Output) -> Result<(), String> {
     let (path, mut progress) =
         (format!("{PATH}/checkpoint?flush"), Progress::new("shipping the last writes", 0, output));
@@ -382,7 +384,8 @@ fn show_stopped(nodes: &[(String, Status)], output: Output) -> Failure {
     Failure::new(Exit::Unhealthy, "no continuous backup runs; resume it with `quorate ctl backup start`")
 }
 
-/// Why the nodes cannot tell what the destination holds. That one node lacks its mount says nothing about the backup.
+/// Returns a warning if the nodes cannot verify the destination's contents. A single node without the mount
+/// is not enough for that.
 fn doubt(nodes: &[(String, Status)]) -> Option<String> {
     let is_comparing = nodes.iter().any(|(_, it)| it.is_unverified && it.error.is_none());
     let why =

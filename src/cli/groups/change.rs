@@ -98,7 +98,7 @@ fn operator_key(target: &Target<'_>, access: &AccessArgs, survey: &Survey) -> Re
     )))
 }
 
-/// Hands the result to every node, waits until they serve it, and prints it.
+/// Sends the new catalog to every node, waits until they serve it, and prints the result.
 fn finish(
     driver: &Driver,
     survey: &Survey,

@@ -10,7 +10,7 @@ use quorate_runtime::config::units::show_size;
 use quorate_runtime::http::client::{ClientError, HTTP_TIMEOUT};
 use serde_json::{Value, json};
 
-/// So many groups fit one response, even with the longest names and prefixes.
+/// This many groups fit one response, even with the longest names and prefixes.
 const PAGE_GROUPS: usize = 4096;
 /// The fields of a group that all nodes with the same catalog report alike.
 const DEFINED: [&str; 7] = ["id", "name", "protocol", "switching_from", "prefix", "members", "state"];
@@ -88,7 +88,7 @@ fn merge_group(group: &Value, reports: &[&Value]) -> Value {
     let newest = views.iter().max_by_key(|(node, view)| (Some(*node) == leader, view["applied"].as_u64()));
     let mut merged = newest.map_or(group, |(_, view)| view).clone();
     DEFINED.iter().for_each(|field| merged[field] = group[field].clone());
-    // Without an answer from a member, a node's own guess is all there is.
+    // If no member has answered, use the leader that a non-member reports.
     merged["leader"] =
         if views.is_empty() { group["leader"].clone() } else { leader.cloned().unwrap_or_default() };
     merged

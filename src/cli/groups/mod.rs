@@ -160,7 +160,7 @@ impl Target<'_> {
         Ok(outcome)
     }
 
-    /// Each version of a signed catalog makes the approvals of spares void.
+    /// Renews the approvals of spares, which each new version of a signed catalog invalidates.
     fn renew_spares(&self, access: &AccessArgs, token: Token, output: Output) {
         let Some((config, file)) = self.config.zip(self.config_file) else { return };
         let control = Control {
@@ -174,7 +174,8 @@ impl Target<'_> {
         );
     }
 
-    /// What a change starts from. `adds_byzantine` says whether it makes a class Byzantine-tolerant.
+    /// Surveys the cluster before a change. `adds_byzantine` says whether the change makes a class
+    /// Byzantine-tolerant.
     fn survey(&self, adds_byzantine: bool, access: &AccessArgs) -> Result<Survey, Failure> {
         let target = survey::Target { addresses: self.addresses, config: self.config };
         Ok(Survey::ask(&target, adds_byzantine, access.wait())?)

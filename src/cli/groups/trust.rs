@@ -1,4 +1,5 @@
-//! `quorate ctl trust`: turns on zero trust, and signs what nodes may then no longer change.
+//! `quorate ctl trust`: turns on zero trust, and signs the users, client rules and healing mode, which nodes
+//! can then no longer change.
 
 use super::Target;
 use super::layout::{self, HowArgs};

@@ -9,7 +9,7 @@ use quorate_resp::rdb::{self, Next};
 use std::io::Read;
 use std::path::Path;
 
-/// `redis-cli --rdb -` leaves in the hexadecimal mark that ends a diskless transfer.
+/// `redis-cli --rdb -` keeps the hexadecimal mark that ends a diskless transfer.
 const END_MARK_BYTES: usize = 40;
 
 /// Returns the number of keys.

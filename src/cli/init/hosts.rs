@@ -1,4 +1,4 @@
-//! `quorate init --hosts`: which host each node runs on, and what is doubtful about that.
+//! `quorate init --hosts`: assigns each node its host and ports, and warns about doubtful placements.
 
 use super::topology::Topology;
 use super::{InitArgs, Layout};
@@ -44,7 +44,7 @@ pub(crate) fn check_count(args: &InitArgs) -> Result<(), Failure> {
     Err(Failure::usage(message))
 }
 
-/// Placements that can work, but are more often a mistake.
+/// Returns warnings about placements that can work, but are usually a mistake.
 pub(crate) fn warnings(names: &[String]) -> Vec<String> {
     let mut nodes_of: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (id, name) in (1..).zip(names) {
@@ -117,7 +117,8 @@ pub(crate) fn inherit_ports(node: &mut NodeLayout, members: &[quorate_runtime::c
     }
 }
 
-/// Returns their paths, and the next commands.
+/// Writes the bundles of the nodes and the operator. Returns their paths, and text with the commands to run
+/// next.
 pub(crate) fn write_bundles(layout: &Layout) -> Result<(Vec<PathBuf>, String), Failure> {
     let mut paths = layout.nodes.iter().map(bundle::of_node).collect::<Result<Vec<_>, _>>()?;
     let installs =

@@ -1,6 +1,7 @@
-//! `quorate init`: identities, keys and configurations of a new cluster, and each node's empty data directory.
+//! `quorate init`: creates the identities, keys and configurations of a new cluster, and each node's empty
+//! data directory.
 //!
-//! It never overwrites: what is there may be the only copy of a key or of data.
+//! It never overwrites a file, which may be the only copy of a key or of data.
 
 pub(crate) mod hosts;
 pub(crate) mod regions;
@@ -75,26 +76,24 @@ pub struct InitArgs {
 /// A cluster on disk: where its files are and where its nodes will listen.
 #[derive(Clone, Debug)]
 pub struct Layout {
-    /// The cluster's name.
     pub cluster: ClusterId,
-    /// The directory of it all.
+    /// The directory that holds all the files.
     pub dir: PathBuf,
-    /// Holds the token that changes ask for.
+    /// The file with the admin token.
     pub token_file: PathBuf,
-    /// Rising by id.
+    /// In ascending order of id.
     pub nodes: Vec<NodeLayout>,
-    /// Rising by id.
+    /// In ascending order of id.
     pub clients: Vec<ClientLayout>,
-    /// How many nodes of a pbft group may lie.
+    /// The number of Byzantine nodes tolerated, if the protocol tolerates any.
     pub faulty: Option<usize>,
     /// Holds the key that signs changes of members, keys and groups. No node needs it.
     pub operator_file: Option<PathBuf>,
 }
 
-/// A native client on disk.
+/// The id and key file of a native client.
 #[derive(Clone, Debug)]
 pub struct ClientLayout {
-    /// The client's id.
     pub id: NodeId,
     /// The file that holds the client's private key.
     pub key_file: PathBuf,
@@ -131,7 +130,8 @@ pub(super) fn run(args: &InitArgs, topology: &Topology, output: Output) -> Resul
     Ok(())
 }
 
-/// Half of a node's part of the free disk, in whole GiB. The rest is for garbage, checkpoints and the log.
+/// Returns half of a node's share of the free disk space, in whole GiB. The rest is for garbage, snapshots
+/// and the log.
 pub(super) fn maxmemory_for_disk(args: &InitArgs) -> Result<u64, Failure> {
     let names = hosts::names(args, 1)?;
     let sharing = names.iter().map(|name| names.iter().filter(|other| *other == name).count()).max();
@@ -171,7 +171,7 @@ pub(super) fn with_trust(args: &InitArgs, topology: &Topology, zero_trust: bool)
     )
 }
 
-/// Writes a whole cluster. Fails before the first write when anything is in the way.
+/// Writes a whole cluster. Fails before the first write if any of its files exists.
 #[cfg(test)]
 pub fn create(args: &InitArgs) -> Result<Layout, Failure> {
     create_with(args, &Topology::default())
@@ -248,7 +248,7 @@ impl Layout {
         }
         text
     }
-    /// One line a node: where it listens; and how many of a pbft group may lie.
+    /// Returns a table of the nodes' addresses, and a note on how many of them may be Byzantine.
     pub fn table(&self) -> String {
         let header = ["node", "clients", "peers", "admin"].map(String::from).to_vec();
         let row = |n: &NodeLayout| vec![n.id.to_string(), n.client.clone(), n.peer.clone(), n.admin.clone()];
@@ -271,7 +271,7 @@ impl Layout {
     }
 }
 
-/// Everything that will be written, made in memory first.
+/// Everything that will be written, prepared in memory first.
 struct Plan {
     layout: Layout,
     keys: Vec<SecretKey>,
@@ -371,11 +371,11 @@ impl Plan {
         Ok(plan)
     }
 
-    /// What a node will be told when it starts, the operator is told now.
+    /// Validates each node's configuration, so that the operator sees errors now and not at the node's start.
     fn check(&self) -> Result<(), Failure> {
         for place in 0..self.layout.nodes.len() {
             let config = self.layers(place)?.resolve().map_err(Topology::blame)?;
-            // A restored cluster keeps zero trust, also if its last such class was dropped.
+            // A restored cluster keeps zero trust, even if its last Byzantine-tolerant class was dropped.
             if self.topology.token_key.is_some()
                 && !self.topology.is_restored
                 && !config.catalog().has_byzantine_group()
@@ -466,7 +466,7 @@ impl Plan {
             || self.layout.nodes.iter().any(|other| other.id != node.id && host(other) == host(node))
     }
 
-    /// Where reads need a token, scrapers get one that can change nothing.
+    /// Returns the file of the read-only token for metrics scrapers, if reads need a token.
     fn read_token_file(&self) -> Option<PathBuf> {
         let is_needed = self.security.tls || self.layout.nodes.iter().any(NodeLayout::is_beyond_loopback);
         is_needed.then(|| self.layout.dir.join(READ_TOKEN))
@@ -568,7 +568,8 @@ impl ClientLayout {
 }
 
 impl InitArgs {
-    /// A cluster of so many nodes, all on this machine, with the default protocol and small segments.
+    /// Returns the arguments for a cluster of `nodes` nodes on this machine, with the default protocol and
+    /// small segments.
     pub(super) fn of(dir: &Path, nodes: usize) -> InitArgs {
         let (dir, protocol, segment_bytes) =
             (dir.to_owned(), ProtocolKind::DEFAULT.name().into(), "4MiB".into());
@@ -603,7 +604,7 @@ impl NodeLayout {
             admin: address(200),
         }
     }
-    /// As all configurations list it.
+    /// Returns the node's entry in the list of members.
     fn as_member(&self, key: &SecretKey) -> config::Member {
         let (id, peer, client) = (self.id, self.peer.clone(), self.client.clone());
         let (admin, signing_key) = (Some(self.admin.clone()), Some(key.signing().public()));
@@ -621,7 +622,7 @@ impl NodeLayout {
     }
 }
 
-/// A member as a configuration lists it.
+/// Formats a member as a TOML table in `[[cluster.ARRAY]]`.
 pub(super) fn member_toml(array: &str, member: &config::Member) -> String {
     member_toml_with_id(array, member.id.0.into(), member)
 }
@@ -669,7 +670,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pbft_group_that_bears_no_liar_is_made_only_if_that_is_said() {
+    fn a_pbft_group_that_tolerates_no_fault_needs_an_explicit_flag() {
         let scratch = Scratch::new("init-none-lies");
         for (nodes, faulty, says) in [(3, Some(0), "0 of these 3"), (7, None, "2 of these 7")] {
             let dir = scratch.path().join(nodes.to_string());
@@ -780,7 +781,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused_before_anything_is_written() {
+    fn invalid_arguments_are_refused_before_anything_is_written() {
         let scratch = Scratch::new("init-refused");
         let dir = scratch.path().join("new");
         for (change, part) in [

@@ -12,7 +12,7 @@ use quorate_runtime::config::regions;
 /// The nodes of each region, unless `--nodes` or `--hosts` says otherwise.
 pub(crate) const NODES_PER_REGION: usize = 3;
 
-/// The class that all regions order together, and the fewest regions that tolerate a faulty one.
+/// The class that is replicated across all regions, and the fewest regions that tolerate a faulty one.
 const GLOBAL_CLASS: &str = "global";
 const GLOBAL_REGIONS_MIN: usize = 4;
 
@@ -53,7 +53,7 @@ impl RegionNames {
         Ok(InitArgs { nodes, ..args.clone() })
     }
 
-    /// The region of a node among `nodes` in all.
+    /// Returns the region of `node` in a cluster of `nodes` nodes.
     pub fn region_of(&self, node: NodeId, nodes: usize) -> &str {
         &self.0[usize::from(node.0 - 1) * self.0.len() / nodes]
     }

@@ -79,13 +79,14 @@ impl Topology {
         }
     }
 
-    /// The same with the classes that its regions bring.
+    /// Returns the topology with the default classes of its regions added.
     pub fn with_regional_classes(&self) -> Topology {
         let regional = self.regions.iter().flat_map(RegionNames::classes);
         Topology { groups: self.groups.iter().cloned().chain(regional).collect(), ..self.clone() }
     }
 
-    /// The same with a table for each replica set of the default class, if it has a number of replicas.
+    /// Returns the topology with a table for each replica set of the default class, if `--replicas` was
+    /// given.
     pub fn with_replica_sets(mut self, protocol: ProtocolKind, nodes: usize) -> Result<Topology, Failure> {
         let Some(replicas) = self.replicas.take() else { return Ok(self) };
         let (all, mut regions): (NodeSet, _) =
@@ -184,7 +185,8 @@ pub(crate) fn definition(text: &str) -> Result<Definition, String> {
     Ok(Definition::new(name.trim(), groups::protocol(protocol).map_err(|why| why.to_string())?, prefix))
 }
 
-/// A table of the classes and lines on trust and on the shards, each after an empty line, as far as they apply.
+/// Formats the regions, the classes, the trust mode and the shards. Each part is left out if it does not
+/// apply, and follows an empty line.
 pub(crate) fn to_text(catalog: &Catalog, shards: u8) -> String {
     let mut text = String::new();
     for region in catalog.regions.names() {

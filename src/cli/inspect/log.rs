@@ -20,7 +20,7 @@ type Listed<'a> = (usize, &'a GroupReport);
 pub(super) fn run(args: &LogArgs, output: Output) -> Result<(), Failure> {
     let (dir, selection) = (&args.dir, &args.selection);
     let (logs, ids) = if args.records {
-        // Records are printed while they are read, so a name takes a pass of its own.
+        // Records are printed while they are read, so resolving a class name takes an earlier pass.
         let ids = selection.ids(|| Ok(Logs::read(dir, None)?.catalog().cloned()))?;
         let mut print = |shard, mut line: Line| {
             let mut era = 0;
@@ -57,7 +57,8 @@ pub(super) fn run(args: &LogArgs, output: Output) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The group and the era that an id in the log stands for. Eras count from 1 again after 255.
+/// Splits an id in the log into the group and its era, which counts protocol switches. Eras count from 1
+/// again after 255.
 fn split(id: u32) -> (u32, u32) {
     (untagged(GroupId(id)).0, id / GROUP_IDS_END)
 }

@@ -1,4 +1,4 @@
-//! What a joining node takes from the configuration of an existing one, and what it does not.
+//! Decides which settings a joining node copies from an existing node's configuration.
 
 use crate::exit::Failure;
 use crate::init::InitArgs;
@@ -6,7 +6,7 @@ use quorate_runtime::config::knobs::{Kind, Knob};
 use quorate_runtime::config::{Layers, Member, ProtocolKind, Resolved, groups};
 use std::collections::BTreeMap;
 
-/// Whether `init --join` makes the new node's own value.
+/// Whether `init --join` generates the new node's own value for this setting.
 fn is_rewritten(knob: &Knob) -> bool {
     let is_identity = ["node.", "cluster.", "tls."].iter().any(|section| knob.key.starts_with(section));
     is_identity || knob.kind == Kind::Path || knob.key == "client.password"

@@ -55,7 +55,6 @@ pub struct OperatorArgs {
     how: HowArgs,
 }
 
-/// Changes keys.
 pub fn change_keys(
     ask: &KeysAsk,
     nodes: &[String],
@@ -195,7 +194,8 @@ impl Rotation<'_> {
         if self.config.tls.is_some() { note } else { "" }
     }
 
-    /// A node that misses two rotations of all its peers knows none of their keys, and can link to nobody.
+    /// Fails unless all nodes are up to date. A node that misses two rotations of all its peers knows none of
+    /// their keys, and cannot connect to any.
     fn require_all(&self, now: &Membership, rotated: usize) -> Result<(), Failure> {
         let Some(id) = self.lagging(now, self.args.how.wait()).into_iter().next() else { return Ok(()) };
         let message = format!(

@@ -64,7 +64,8 @@ pub(super) fn add(
     Ok(())
 }
 
-/// Call it after a change of members, keys or groups. The change stands whatever happens here, so problems are only reported.
+/// Renews the approvals of spares after a change of members, keys or groups. The change stands in any case,
+/// so problems are only reported.
 pub(crate) fn renew(control: &Control<'_>, key_file: &Path) {
     let load = || load(key_file);
     for note in block_on(spares::renew(&Control { signer: Signer::Load(&load), ..control.clone() })) {

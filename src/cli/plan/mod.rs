@@ -24,7 +24,7 @@ use quorate_sim::capacity::{Link, Prediction, Setup};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The commands in flight that a simulation holds.
+/// The maximum number of commands in flight that a simulation can hold.
 const WINDOW_MAX: usize = 1 << 20;
 /// The longest one-way delay and the slowest disk that are simulated.
 const DELAY_MAX: Duration = Duration::from_secs(2);
@@ -115,7 +115,6 @@ fn parse_time(text: &str) -> Result<Duration, String> {
     units::parse_duration(text).ok_or_else(|| "write a time with its unit, such as 200us or 2ms".into())
 }
 
-/// Runs the command.
 pub(super) fn run(args: &PlanArgs, output: Output) -> Result<(), Failure> {
     if let Some(Tool::Calibrate(args)) = &args.tool {
         return calibrate::run(args, output);
@@ -161,7 +160,7 @@ impl PlanArgs {
         self.regions.filter(|_| self.across.is_some()).map_or(1, usize::from)
     }
 
-    /// `nodes` replaces `--nodes`.
+    /// Builds the setup to simulate. If given, `nodes` replaces `--nodes`.
     fn setup(
         &self,
         protocol: ProtocolName,

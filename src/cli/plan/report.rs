@@ -89,7 +89,7 @@ fn explain(prediction: &Prediction) -> String {
     text.into()
 }
 
-/// Nothing for a node with one thread.
+/// Formats the load of each thread. Returns an empty string for a node with one thread.
 fn thread_table(threads: &[ThreadLoad]) -> String {
     if threads.len() < 2 {
         return String::new();

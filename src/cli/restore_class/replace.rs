@@ -1,4 +1,5 @@
-//! `quorate restore-class --replace`: checks the rights, the backup and the room, asks, and hands the backup to the control plane.
+//! `quorate restore-class --replace`: checks the permissions, the backup and the available space, asks for
+//! confirmation, and hands the backup to the control plane.
 
 use super::{ClassArgs, describe_expired};
 use crate::backup::progress::Progress;
@@ -23,7 +24,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// It stays open, so a file that replaces it after the check is not restored.
+/// The backup file. It stays open, so a file that replaces it after the check is not restored.
 struct OpenBackup {
     file: File,
     path: PathBuf,

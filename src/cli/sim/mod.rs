@@ -1,4 +1,5 @@
-//! `quorate sim`: many seeds through the simulated world, on all cores; one of them as a transcript; a failing one made smaller.
+//! `quorate sim`: runs many seeds through the simulator on all cores, traces a single seed, or minimises a
+//! failing run.
 
 pub(crate) mod runs;
 
@@ -16,11 +17,11 @@ use serde_json::{Value, json};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-/// No more runs are begun after so many findings.
+/// No further runs start after this many findings.
 const FINDINGS_MAX: usize = 10;
 
-/// So many seeds should meet with everything that a sweep can meet with.
-const SEEDS_THAT_REACH_ALL: u64 = 100;
+/// A sweep of this many seeds should reach every situation that coverage tracks.
+const FULL_COVERAGE_SEEDS: u64 = 100;
 
 /// The arguments of `quorate sim`.
 #[derive(Args, Debug)]
@@ -98,7 +99,7 @@ pub(super) fn canary(name: &str) -> Result<Canary, String> {
 }
 
 impl SimArgs {
-    /// What each run is asked to be.
+    /// Returns the options of each run.
     pub fn options(&self) -> Options {
         let options = Options {
             protocol: self.protocol,
@@ -120,7 +121,6 @@ impl SimArgs {
     }
 }
 
-/// Runs the command.
 pub(crate) fn run(args: &SimArgs, output: Output) -> Result<(), Failure> {
     if args.list_canaries {
         list(output);
@@ -140,12 +140,12 @@ pub(crate) fn run(args: &SimArgs, output: Output) -> Result<(), Failure> {
     if args.switch && args.level == SimLevel::One {
         return Err(Failure::usage("--switch needs --level 2, which runs whole nodes"));
     }
-    happens(args)?;
+    check_faults(args)?;
     if args.trace { trace(args, output) } else { sweep(args, output) }
 }
 
-/// A fault that was named and cannot happen would make a run look clean.
-fn happens(args: &SimArgs) -> Result<(), Failure> {
+/// Refuses a named fault that cannot occur at this simulation level, because the run would look clean.
+fn check_faults(args: &SimArgs) -> Result<(), Failure> {
     let (is_named, level) = (args.faults != Faults::ALL, args.options().level);
     let unsupported = args.faults.iter().find(|fault| is_named && !fault.happens_at(level));
     unsupported.map_or(Ok(()), |fault| {
@@ -156,7 +156,7 @@ fn happens(args: &SimArgs) -> Result<(), Failure> {
     })
 }
 
-/// Whether a build runs this bug: only one that has canaries can.
+/// Refuses a canary, which is a deliberate bug, in a build without canaries.
 pub(super) fn may_run(canary: Option<Canary>, has_canaries: bool) -> Result<(), Failure> {
     match canary {
         Some(bug) if !has_canaries => {
@@ -222,7 +222,7 @@ fn sweep(args: &SimArgs, output: Output) -> Result<(), Failure> {
         sweep::sweep(&Sweep { seeds, options, run, jobs, findings_max, goes_on: &goes_on, done: &done });
     bar.finish_and_clear();
     let seconds = begun.elapsed().as_secs_f64();
-    let smallest = if args.shrink { tally.findings.first().map(|first| smaller(first, run)) } else { None };
+    let smallest = if args.shrink { tally.findings.first().map(|first| minimise(first, run)) } else { None };
     output.print(
         || to_text(&tally, &options, jobs, seconds, smallest.as_ref()),
         || to_json(&tally, &options, jobs, seconds, smallest.as_ref()),
@@ -236,8 +236,8 @@ fn sweep(args: &SimArgs, output: Output) -> Result<(), Failure> {
     }
 }
 
-/// Makes the first finding smaller, which takes some hundred runs.
-fn smaller(finding: &Finding, run: Run<'_>) -> Finding {
+/// Minimises a finding, which takes a few hundred runs.
+fn minimise(finding: &Finding, run: Run<'_>) -> Finding {
     let bar = bar(shrink::TRIES_MAX as u64);
     let smallest = shrink::shrink(finding, run, |best| {
         bar.inc(1);
@@ -251,7 +251,7 @@ pub(super) fn bar(length: u64) -> ProgressBar {
     progress_bar(length, "{wide_bar} {pos}/{len}  {msg}  {elapsed}")
 }
 
-/// A finding for people: what does not hold, and how to see it again.
+/// Formats a finding: the violated property, and the command that reproduces it.
 fn line(finding: &Finding) -> String {
     let Finding { seed, violation, .. } = finding;
     let first = violation.message.lines().next().unwrap_or_default();
@@ -285,8 +285,8 @@ fn to_text(
     if let Some(smallest) = smallest {
         text += &format!("smallest:\n{}\n", line(smallest));
     }
-    // A few runs need not meet with everything.
-    if *seeds < SEEDS_THAT_REACH_ALL || options.twins {
+    // A small sweep need not reach every situation.
+    if *seeds < FULL_COVERAGE_SEEDS || options.twins {
         return text;
     }
     let missing = tally.coverage.missing_with(options);
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn seeds_are_a_range_that_holds_some() {
+    fn seeds_are_a_non_empty_range() {
         assert_eq!(seeds("3..9"), Ok(3..9));
         assert!(seeds("3").is_err() && seeds("9..3").is_err() && seeds("a..3").is_err());
     }

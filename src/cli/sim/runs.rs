@@ -1,7 +1,8 @@
-//! Runs of `quorate sim` in processes of their own: a release build ends at the first panic, so a run that violates a property ends its
-//! process, whose last words are the violation. Whoever asked starts another one.
+//! Runs the seeds of `quorate sim` in worker processes. A release build aborts at the first panic, so a run
+//! that violates a property prints the violation and ends its worker. The parent then starts another.
 //!
-//! A process takes one command line a line on standard input, as a finding names it, and answers each with one JSON value a line.
+//! A worker reads one `sim` command line per line of standard input, in the form that a finding prints, and
+//! answers each with one line of JSON.
 
 use super::SimArgs;
 use crate::exit::{Exit, Failure};
@@ -17,8 +18,9 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, Stdio};
 use std::sync::Mutex;
 use std::time::Duration;
 
-/// The property of a run that ended its process and left no word: killed, or out of memory.
-const ENDED: &str = "process";
+/// The property reported for a worker that ended without an answer, for example because it was killed or ran
+/// out of memory.
+const WORKER_DIED: &str = "process";
 
 /// A command line without the program's name.
 #[derive(Parser)]
@@ -27,7 +29,7 @@ struct Line {
     args: SimArgs,
 }
 
-/// The other side: does what each line asks, until there are no more.
+/// The worker's main loop: runs each command line until standard input ends.
 pub fn work() -> Result<(), Failure> {
     violation::set_abort_hook(Box::new(|violation| {
         put(&written(&Err(violation.clone())).to_string());
@@ -42,7 +44,7 @@ pub fn work() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Processes that run seeds. One for each thread that asks.
+/// A pool of worker processes, with one for each calling thread.
 pub struct Runs {
     program: PathBuf,
     idle: Mutex<Vec<Runner>>,
@@ -50,13 +52,13 @@ pub struct Runs {
 
 struct Runner {
     child: Child,
-    /// Given up before the child is waited for, which ends when it can read no more.
+    /// Closed before waiting for the child, which exits at the end of its input.
     ask: Option<ChildStdin>,
     answers: BufReader<ChildStdout>,
 }
 
 impl Runs {
-    /// Starts them as they are needed.
+    /// Creates an empty pool. Workers start on demand.
     pub fn new() -> Result<Runs, Failure> {
         let program = std::env::current_exe().map_err(|error| {
             Failure::new(Exit::Io, format!("cannot find the path of this executable: {error}"))
@@ -64,9 +66,9 @@ impl Runs {
         Ok(Runs { program, idle: Mutex::default() })
     }
 
-    /// One run, in another process.
+    /// Runs one seed in a worker process.
     pub fn run(&self, seed: u64, options: &Options) -> Result<Outcome, Violation> {
-        let ended = |why: String| Violation { property: ENDED.into(), message: why, events: 0 };
+        let ended = |why: String| Violation { property: WORKER_DIED.into(), message: why, events: 0 };
         let idle = lock(&self.idle).pop();
         let mut runner = match idle {
             Some(runner) => runner,
@@ -167,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_run_came_to_is_read_as_it_was_written() {
+    fn an_outcome_survives_a_round_trip() {
         let outcome = sim::run(7, &Options::of(2_000));
         assert!(outcome.is_ok());
         let violation =

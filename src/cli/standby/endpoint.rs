@@ -1,4 +1,5 @@
-//! The admin endpoint of a waiting spare. It tells the healing controller and health checks that the spare lives, and has nothing else.
+//! The admin endpoint of a waiting spare. It only tells the healing controller and health checks that the
+//! spare is alive.
 
 use quorate_node::admin::guard::Guard;
 use quorate_runtime::config::Resolved;
@@ -13,7 +14,7 @@ use std::time::Duration;
 
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// Each has a thread. A further one displaces one of them.
+/// Each connection has a thread. Beyond this limit, a new connection evicts an existing one.
 const CONNECTIONS_MAX: usize = 32;
 
 /// Serves until `is_done`. The listener must not block.

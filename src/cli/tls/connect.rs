@@ -62,7 +62,7 @@ impl ConnectArgs {
     pub fn install(&self, config: Option<&Resolved>, wants_tls: bool) -> Result<(), Failure> {
         let tls = self.connector(config, wants_tls)?;
         let is_closed = config.is_some_and(|config| !config.admin.open_reads);
-        // Also where this node's reads are open, because those of other nodes may not be.
+        // Use a token even if this node's reads are open, because those of other nodes may not be.
         let configured = config.map(|Resolved { admin, .. }| {
             admin.read_token_file.as_ref().filter(|file| file.exists()).unwrap_or(&admin.token_file)
         });

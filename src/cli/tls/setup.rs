@@ -51,7 +51,8 @@ impl Security {
         Security { tls: config.tls.is_some(), post_quantum: config.cluster.post_quantum }
     }
 
-    /// Refuses a flag of `init --join` that the cluster lacks, so that nobody takes the new node for protected.
+    /// Refuses a security flag of `init --join` that the cluster does not use, so that the new node is not
+    /// mistaken for a protected one.
     pub(crate) fn check_joins(self, config: &Resolved) -> Result<(), Failure> {
         let cluster = Security::of(config);
         let lacking = [
@@ -75,7 +76,7 @@ impl Security {
         )
     }
 
-    /// Its line in `[cluster]`.
+    /// Returns the post-quantum setting for `[cluster]`, if it is on.
     pub(crate) fn cluster_toml(self) -> &'static str {
         if self.post_quantum { "post_quantum = true\n" } else { "" }
     }

@@ -28,7 +28,7 @@ use threads::Threads;
 
 /// Rates cover this many intervals, because a node's metrics can be a second old.
 const INTERVALS: usize = 3;
-/// A border, a head and one row.
+/// A border, a header and one row.
 const TABLE_LINES_MIN: u16 = 4;
 const VERDICT_LINES_MAX: usize = 5;
 const HISTORY_MAX: usize = 512;
@@ -46,7 +46,7 @@ pub(crate) struct TopArgs {
 
 type Table = Vec<Vec<String>>;
 
-/// What one update shows. The first row of each table is its head.
+/// The contents of one update. The first row of each table is its header.
 #[derive(Default)]
 struct View {
     health: Health,

@@ -15,7 +15,7 @@ pub(super) struct Thread {
     roles: String,
     /// The share of a core that it has used.
     cpu_cores: f64,
-    /// Per command of the whole cluster, as in `bench`. `None` without commands.
+    /// The CPU time per command of the whole cluster, as in `bench`. `None` without commands.
     cpu_us_per_op: Option<f64>,
 }
 

@@ -79,7 +79,7 @@ pub(super) fn knobs() -> Vec<Knob> {
 }
 
 impl Knob {
-    /// Why a profile may not want these values.
+    /// Returns a description of the allowed values if these are invalid for the knob.
     fn refuse(&self, values: &[String]) -> Option<String> {
         let words: &[&str] = match self.kind {
             Kind::IoUring => &["allowed"],
@@ -123,7 +123,7 @@ pub(super) struct Profile {
     pub name: String,
     pub description: String,
     pub placement: PlacementOptions,
-    /// The acceptable values of each knob, best first. None is empty.
+    /// The acceptable values of each knob, best first. No list is empty.
     pub wanted: BTreeMap<String, Vec<String>>,
 }
 
@@ -196,7 +196,7 @@ fn accepted_form(knob: &Knob, typed: String) -> String {
     forms.find(|form| knob.refuse(std::slice::from_ref(form)).is_none()).unwrap_or(typed)
 }
 
-/// Empty for a value that no knob has.
+/// Converts a value to text. Returns an empty string for a type that no knob accepts.
 fn word(value: &toml::Value) -> String {
     match value {
         toml::Value::String(text) => text.trim().to_owned(),

@@ -45,7 +45,7 @@ pub(super) fn apply(root: &Root, changes: &mut [Change]) -> Result<(), Failure> 
     Ok(())
 }
 
-/// What cannot be restored stays saved for another attempt.
+/// Restores the saved values. Those that cannot be restored stay saved for another attempt.
 pub(super) fn revert(root: &Root, is_dry_run: bool) -> Result<Vec<Change>, Failure> {
     let is_locked = !is_dry_run && root.0.join(SAVED_DIRECTORY).exists();
     let (_lock, mut saved) = (is_locked.then(|| lock(root)).transpose()?, load(root)?);
@@ -61,7 +61,7 @@ pub(super) fn revert(root: &Root, is_dry_run: bool) -> Result<Vec<Change>, Failu
     Ok(changes)
 }
 
-/// It reads back only after the last write, because one setting can overwrite another.
+/// Writes all changes, then reads them back. The check comes last, because one setting can overwrite another.
 fn write_all(root: &Root, changes: &mut [Change]) {
     for change in changes.iter_mut() {
         change.error = write(root, &change.path, &change.to).err().map(|error| error.to_string());

@@ -1,4 +1,4 @@
-//! What only an experiment can tell about this machine.
+//! Probes this machine for what files cannot tell: whether io_uring works, and how long a sync takes.
 
 use super::host::Root;
 use std::os::unix::fs::FileExt;

@@ -1,4 +1,4 @@
-//! What `tune` prints.
+//! Formats the output of `quorate tune`.
 
 use super::catalog::{Knob, Profile, Severity};
 use super::change::Change;

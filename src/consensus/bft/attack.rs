@@ -27,43 +27,47 @@ macro_rules! attacks {
 
 attacks! {
     pbft {
-        /// Says nothing at all.
+        /// The replica sends nothing at all.
         Silent = "silent";
-        /// Says nothing to as many others as may be faulty, nor to native clients; or nothing of one kind.
+        /// The replica sends nothing to up to `f` other replicas and to native clients, or omits all messages
+        /// of one kind.
         Omitting = "omitting";
-        /// A primary assigns different values to a slot, and its accomplices vote for each with whoever was told it.
+        /// A primary assigns different values to a slot. Its accomplices send each replica votes for the
+        /// value that this replica received.
         Equivocating = "equivocating";
-        /// Votes differ from receiver to receiver, come twice, or as if from a backup.
+        /// Votes differ from receiver to receiver, are duplicated, or are sent by the primary as if it were a
+        /// backup.
         TwoFaced = "two-faced";
-        /// Votes that a collector passes on convince some, and not others.
+        /// Votes that a collector relays have valid MACs for some receivers and invalid ones for others.
         Spoiling = "spoiling";
-        /// A primary assigns as late as it may.
+        /// A primary delays its assignments as long as it can.
         Slow = "slow";
-        /// One node's, or native client's, requests are heard of never, or as late as may be.
+        /// The requests of one node or native client are ignored, or delayed as long as possible.
         Unfair = "unfair";
-        /// A new-view leaves out, or forges, the view-changes that would bind it.
+        /// A new-view omits or forges the view-changes that would force it to keep prepared values.
         OmitsPrepared = "omits-prepared";
-        /// View-changes claim what never prepared, forget what did, or ask for views without a reason.
+        /// View-changes claim values that never prepared, omit values that did, or ask for new views without
+        /// a reason.
         FalseChanges = "false-changes";
-        /// Checkpoints and standings are lies.
+        /// Checkpoints and status messages are false.
         FalseCheckpoints = "false-checkpoints";
         /// Transferred states are not the certified ones.
         PoisonedState = "poisoned-state";
-        /// Slots are called decided that are not, with values of its own.
+        /// The replica reports undecided slots as decided, with values that it has made up.
         FalseDecisions = "false-decisions";
-        /// Requests and messages of the past come again.
+        /// Old requests and messages are sent again.
         Replaying = "replaying";
-        /// Requests that some can check and some cannot, or that their client never made.
+        /// Requests that only some replicas can authenticate, or that their client never made.
         ForgedRequests = "forged-requests";
-        /// Votes for far slots and views, without end.
+        /// An endless stream of votes for distant slots and views.
         Flooding = "flooding";
-        /// Fields of messages are off by a little, or by much.
+        /// Fields of messages are changed by small or large amounts.
         Mutating = "mutating";
-        /// The network keeps correct nodes apart at the worst moments.
+        /// The network separates correct nodes at the worst moments.
         Parting = "parting";
-        /// What a store replied, or in which epoch, is not what others are told.
+        /// The replica reports false replies of its store, or a false epoch for them.
         FalseReplies = "false-replies";
-        /// Its own clients want more than all others together.
+        /// The replica's own clients submit more requests than all others together.
         Greedy = "greedy";
         /// A primary assigns each value in a message of its own.
         SmallBatches = "small-batches";
@@ -81,48 +85,49 @@ attacks! {
 }
 
 impl Attack {
-    /// Whether a replica does it; else it is the network that does.
-    pub(crate) fn is_of_a_replica(self) -> bool {
+    /// Whether a replica runs the attack. Otherwise the network does.
+    pub(crate) fn is_run_by_a_replica(self) -> bool {
         self != Attack::Parting
     }
-    /// Whether it is a lie about views to come: as long as nobody leaves a view it says nothing.
-    pub fn is_of_a_new_view(self) -> bool {
+    /// Whether the attack falsifies view changes, and so has no effect until a replica leaves its view.
+    pub fn needs_view_change(self) -> bool {
         matches!(self, Attack::OmitsPrepared | Attack::FalseChanges)
     }
-    /// Whether it is a lie of those who vote: a primary that counts them itself has nobody to tell it to.
-    pub fn is_of_a_voter(self) -> bool {
+    /// Whether the attack falsifies the votes that are sent to a collector. It has no effect at a primary,
+    /// which counts its votes itself.
+    pub fn falsifies_relayed_votes(self) -> bool {
         self == Attack::Spoiling
     }
-    /// Whether it is a lie of a store, about replies: it is told to who compares them, so to native clients and where `verify` is set.
-    pub fn is_of_a_store(self) -> bool {
+    /// Whether the attack falsifies a store's replies. It affects only those who compare replies: native
+    /// clients, and nodes with `verify` set.
+    pub fn falsifies_replies(self) -> bool {
         self == Attack::FalseReplies
     }
-    /// Whether it is a lie about states: as long as nobody is far behind it says nothing.
-    pub fn is_of_a_state(self) -> bool {
+    /// Whether the attack falsifies transferred states, and so has no effect until a replica is far behind.
+    pub fn needs_state_transfer(self) -> bool {
         self == Attack::PoisonedState
     }
 }
 
-/// What the network makes of a message.
+/// What the network does with a message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MessageFate {
     /// The message is delivered normally.
     Pass,
     /// The message is dropped.
     Lose,
-    /// It is late by so much.
+    /// The message is delayed by this long.
     Hold(Duration),
 }
 
-/// Something that a corrupted node says.
+/// A message that a Byzantine node sends.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Outbound {
-    /// Who says it: a corrupted node, since links are authentic.
+    /// The sender. It is always a Byzantine node, because links are authenticated.
     pub from: NodeId,
     /// The destination node.
     pub to: NodeId,
-    /// The message to send.
     pub message: Any,
-    /// It is held back for so long first.
+    /// The delay before the message is sent.
     pub after: Duration,
 }

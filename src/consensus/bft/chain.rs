@@ -1,13 +1,15 @@
 //! [`CertificateChain`]: proves a group's current membership to a native client, a joining node or someone who verifies evidence.
 //!
-//! The chain starts with the initial members, which the configuration lists. Each epoch certificate is signed by a quorum of the previous
-//! epoch, so the source does not matter: one correct replica is enough, and a Byzantine one can only withhold certificates. Matching
-//! answers from `f + 1` members would not do, because those members may have left, and their answers convince no third party.
+//! The chain starts with the initial members, which the configuration lists. An *epoch* is the period of one
+//! membership. Each epoch's certificate is signed by a quorum of the previous epoch, so the source does not
+//! matter: one correct replica is enough, and a Byzantine one can only withhold certificates. Matching
+//! answers from `f + 1` members would not do, because those members may have left, and their answers convince
+//! no third party.
 //!
-//! A new replica's configuration lists the initial members, because the handshake covers them, and lists the new replica separately.
-//! `ctl members add` writes its charter file once the epoch has begun. The file holds the whole chain, so the new replica can serve it
-//! after the initial members are gone. If no node has the whole chain, the file holds what `f + 1` nodes agree on, counting each address
-//! once.
+//! A new replica's configuration lists the initial members, because the handshake covers them, and lists the
+//! new replica separately. `ctl members add` writes the new replica's charter file once the epoch has begun.
+//! The file holds the whole chain, so the new replica can serve it after the initial members are gone. If no
+//! node has the whole chain, the file holds what `f + 1` nodes agree on, counting each address once.
 
 use super::{EpochCertificate, Quorum};
 use quorate_core::base::{GroupId, NodeId, NodeSet, Slot};
@@ -26,7 +28,7 @@ pub struct CertificateChain {
 }
 
 impl CertificateChain {
-    /// Begins with these members.
+    /// Starts a chain at the membership `first`.
     pub fn new(group: GroupId, first: Membership) -> CertificateChain {
         let keys = Keyring::checking(first.signing_keys());
         CertificateChain { group, first, certificates: Vec::new(), keys }
@@ -34,11 +36,11 @@ impl CertificateChain {
     pub(crate) fn group(&self) -> GroupId {
         self.group
     }
-    /// The latest members that are known.
+    /// Returns the latest known membership.
     pub fn latest(&self) -> &Membership {
         self.certificates.last().map_or(&self.first, |certificate| &certificate.membership)
     }
-    /// How many of them must agree.
+    /// Returns the quorum sizes of the latest membership.
     pub fn quorum(&self) -> Quorum {
         quorum_of(self.latest())
     }
@@ -46,7 +48,8 @@ impl CertificateChain {
     pub fn charters(&self) -> &[EpochCertificate] {
         &self.certificates
     }
-    /// Advances to the next epoch if a quorum of the latest has signed the certificate.
+    /// Advances to the next epoch if a quorum of the latest epoch has signed the certificate. Returns whether
+    /// it advanced.
     pub fn follow(&mut self, certificate: &EpochCertificate) -> bool {
         let latest = self.latest();
         let since = self.certificates.last().map_or(Slot::ZERO, |certificate| certificate.vote.slot);
@@ -68,19 +71,19 @@ impl CertificateChain {
         while certificates.clone().any(|certificate| self.follow(certificate)) {}
         before < self.certificates.len()
     }
-    /// The members of an epoch, where it is known.
+    /// Returns the membership of an epoch, if the chain has it.
     pub fn members_of(&self, epoch: u64) -> Option<&Membership> {
         let later = self.certificates.iter().map(|certificate| &certificate.membership);
         std::iter::once(&self.first).chain(later).find(|membership| membership.epoch == epoch)
     }
-    /// In which epoch a slot was decided, as far as they are known.
+    /// Returns the epoch in which a slot was decided, among the epochs that the chain has.
     pub fn epoch_of(&self, slot: Slot) -> u64 {
         let begun = self.certificates.iter().rev().find(|certificate| certificate.vote.slot < slot);
         begun.map_or(self.first.epoch, |certificate| certificate.membership.epoch)
     }
 }
 
-/// How many members must agree.
+/// Returns the quorum sizes of a membership.
 pub fn quorum_of(membership: &Membership) -> Quorum {
     Quorum::new(membership.members.len(), membership.faulty.into())
         .expect("a membership has at least 3f + 1 members")
@@ -94,7 +97,8 @@ pub(crate) fn is_signed(
     keys: &Keyring,
 ) -> bool {
     let signed = certificate.signed(group);
-    // One invalid signature rejects it, because a correct replica passes on only what it has verified. Signers are sorted and distinct.
+    // One invalid signature rejects the certificate, because a correct replica passes on only what it has
+    // verified. Signers are sorted and distinct.
     let is_valid = |(at, (node, signature)): (usize, &(NodeId, Signature))| {
         let cosignature = certificate.cosignatures.get(at).cloned().unwrap_or(Cosignature::NONE);
         members.contains(*node) && keys.verify_both(*node, &signed, signature, &cosignature)

@@ -1,13 +1,13 @@
-//! The two sides of a certified state transfer (Castro and Liskov, TOCS 2002, 6.2): [`Download`] chooses a source and requests pieces,
-//! and [`Uploads`] answers the requests of others.
+//! The two sides of a certified state transfer (Castro and Liskov, TOCS 2002, 6.2): [`Download`] chooses a
+//! source and requests chunks, and [`Uploads`] answers the requests of others.
 //!
-//! A download first fetches the manifest, the digests of the state's ranges, which hash to the certified digest. It then fetches the
-//! ranges in which the local snapshot differs. The node verifies and writes them. Verified ranges are kept, so a transfer continues with
-//! another source where it stopped.
+//! A download first fetches the manifest: the digests of the state's ranges, which together hash to the
+//! certified digest. It then fetches the ranges in which the local snapshot differs. The node verifies and
+//! writes them. Verified ranges are kept, so a transfer continues with another source where it stopped.
 //!
-//! If the source sends invalid data, disconnects or is too slow, another source continues from the same point. Slow sources are tried last
-//! from then on, and the time allowed doubles only after `f + 1` sources were slow. If no peer has the state any more, the replica picks
-//! another.
+//! If the source sends invalid data, disconnects or is too slow, another source continues from the same
+//! point. Slow sources are tried last from then on, and the time allowed doubles only after `f + 1` sources
+//! were slow. If no peer has the state any more, the replica picks another state.
 
 use super::pipeline::{Backlog, Window};
 use super::{Certified, Vote};
@@ -22,10 +22,11 @@ use std::collections::VecDeque;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-/// A source is too slow if one response takes this many times the patience, plus a microsecond per byte. Otherwise a Byzantine source
-/// could keep a transfer for ever by sending one byte at a time.
+/// A source is too slow if one response takes this many times the timeout, plus a microsecond per byte.
+/// Otherwise a Byzantine source could prolong a transfer for ever by sending one byte at a time.
 const RESPONSE_FACTOR: u32 = 8;
-/// That time doubles after every `f + 1` slow sources, because on slow links nobody is faster. This limits the doublings.
+/// The time allowed for a response doubles after every `f + 1` slow sources, because on slow links no source
+/// is faster. It doubles at most this many times.
 const DOUBLINGS_MAX: u32 = 5;
 /// Offsets and sizes are below this, so that their sums cannot overflow.
 const BYTES_MAX: u64 = 1 << 62;
@@ -38,18 +39,19 @@ pub(crate) trait TransferMessages {
     fn chunk(chunk: Chunk) -> Message;
 }
 
-/// A request for the next piece of a response.
+/// A request for the next chunk of a response.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ChunkRequest {
     pub slot: Slot,
     pub offset: u64,
-    /// Identifies the response. Pieces of other rounds are late.
+    /// Identifies the response. Chunks of other rounds are stale.
     pub round: u64,
-    /// The ranges; none for the manifest.
+    /// The requested ranges. Empty to request the manifest.
     pub ranges: Body,
 }
 
-/// A piece of a response. With an empty body, the source lacks that state, and `slot` is the one that it has.
+/// A chunk of a response. An empty body means that the source lacks the requested state, and `slot` is then
+/// the state that it has.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Chunk {
     pub round: u64,
@@ -69,7 +71,8 @@ pub(crate) struct Offer {
     pub source: NodeId,
 }
 
-/// Puts the newest state first. Each replica begins with another source.
+/// Sorts offers with the newest state first. The order of the sources differs for each replica, to spread the
+/// load.
 pub(crate) fn sort_offers(offers: &mut [Offer], me: NodeId) {
     offers.arrange_by_key(|offer| (Reverse(offer.state.slot), offer.source.0.wrapping_sub(me.0)));
 }
@@ -81,7 +84,9 @@ pub(crate) struct Download<M> {
     round: u64,
     /// The sources that lacked a state, sent a false one or were too slow. All others are asked before them.
     failed: SortedSet<(Slot, NodeId)>,
-    /// Set in every other pass over the offers. A source that has restarted may name a state that it lacks, and have another.
+    /// Whether to ask a source for each of its offered states, even if it has named another one. It is set in
+    /// every second pass over the offers, because a source that has restarted may name a state that it lacks,
+    /// and have another.
     asks_for_each: bool,
     /// The sources that were too slow since the last installed state, and how often that happened.
     slow: NodeSet,
@@ -95,13 +100,13 @@ struct Current {
     offer: Offer,
     round: u64,
     ranges: Body,
-    /// The offset of the next piece.
+    /// The offset of the next chunk.
     next: u64,
-    /// The response's size and the state's timestamp, as the first piece has claimed them.
+    /// The response's size and the state's timestamp, as the first chunk has claimed them.
     whole: Option<(u64, Stamp)>,
     /// When data last arrived.
     moved_at: Instant,
-    /// When the first piece was requested.
+    /// When the first chunk was requested.
     asked_at: Instant,
     /// The offsets of the open requests, from `next` on, and when each was sent.
     open: VecDeque<(u64, Instant)>,
@@ -116,7 +121,7 @@ impl Current {
         let (slot, round, ranges) = (self.offer.state.slot, self.round, self.ranges.clone());
         out.send(Target::One(self.offer.source), M::request(ChunkRequest { slot, offset, round, ranges }));
     }
-    /// Gives up the open requests, and asks for the next piece.
+    /// Abandons the open requests, and asks for the next chunk.
     fn restart<M: TransferMessages>(&mut self, now: Instant, out: &mut Outbox) {
         if 1 < self.open.len() {
             self.window.lost();
@@ -124,7 +129,8 @@ impl Current {
         self.open = [(self.next, now)].into();
         self.request::<M>(self.next, out);
     }
-    /// Fills the window after a piece of `bytes` has arrived. A correct source cuts all but the last to that size.
+    /// Fills the window after a chunk of `bytes` has arrived. With a correct source, all chunks but the last
+    /// have that size.
     fn advance<M: TransferMessages>(&mut self, now: Instant, bytes: u64, total: u64, out: &mut Outbox) {
         self.next += bytes;
         if let Some((_, sent)) = self.open.pop_front() {
@@ -154,11 +160,11 @@ impl<M: TransferMessages> Download<M> {
     pub fn target(&self) -> Option<Vote> {
         self.current.as_ref().map(|current| current.offer.state)
     }
-    /// The replica that it is received from.
+    /// The replica from which the state is being received.
     pub fn source(&self) -> Option<NodeId> {
         self.current.as_ref().map(|current| current.offer.source)
     }
-    /// Whether a piece belongs to the current response.
+    /// Whether a chunk belongs to the current response.
     pub fn expects(&self, from: NodeId, chunk: &Chunk) -> bool {
         self.current
             .as_ref()
@@ -168,7 +174,7 @@ impl<M: TransferMessages> Download<M> {
     pub fn cancel(&mut self) {
         self.current = None;
     }
-    /// A state has been installed.
+    /// Resets the download after a state has been installed.
     pub fn finish(&mut self) {
         *self = Download { round: self.round, ..Download::default() };
     }
@@ -187,7 +193,8 @@ impl<M: TransferMessages> Download<M> {
             timeout * RESPONSE_FACTOR * (1 << (self.slow_times / weak as u32).min(DOUBLINGS_MAX));
         let is_slow = first_byte + Duration::from_micros(current.next) <= now.since(current.asked_at);
         match (timeout <= now.since(current.moved_at), current.is_complete()) {
-            // The node has much to copy, or has lost a piece. The source is not at fault, and keeps the state while it is requested.
+            // The node is copying a lot of local data, or has lost a chunk. The source is not at fault, and
+            // keeps the state as long as it is requested.
             (true, true) => self.begin(now, offer, out),
             (true, false) => self.choose_source(now, None, offers, out),
             (false, true) => (),
@@ -199,7 +206,7 @@ impl<M: TransferMessages> Download<M> {
             (false, false) if current.open.front().is_some_and(|(_, sent)| timeout <= now.since(*sent)) => {
                 current.restart::<M>(now, out)
             }
-            // No later piece will show that a pipelined request was dropped.
+            // No later chunk will show that a pipelined request was dropped.
             (false, false)
                 if current.window.size() == 1
                     && current.open.front().is_some_and(|(_, sent)| *sent < current.moved_at) =>
@@ -211,8 +218,9 @@ impl<M: TransferMessages> Download<M> {
         }
     }
 
-    /// Continues the current state with its next source, or begins the newest one. The last source claims to have the state at `has`
-    /// instead. That may be false, so other sources are tried before another state is.
+    /// Continues the current state with its next source, or begins the newest state. `has` is the slot of the
+    /// state that the last source claims to have instead. That claim may be false, so other sources are tried
+    /// before another state is.
     pub fn choose_source(&mut self, now: Instant, has: Option<Slot>, offers: &[Offer], out: &mut Outbox) {
         let (begun, key) = (self.target(), |offer: &Offer| (offer.state.slot, offer.source));
         if let Some(Current { offer: last, .. }) = self.current.take() {
@@ -224,7 +232,7 @@ impl<M: TransferMessages> Download<M> {
         }
         self.failed.retain(|failed| offers.iter().any(|offer| key(offer) == *failed));
         let open = offers.iter().filter(|offer| !self.failed.contains(&key(offer)));
-        // A source that was slow with one state comes last with the next too.
+        // A source that was slow with one state is also tried last for the next state.
         match open.min_by_key(|offer| (self.slow.contains(offer.source), Some(offer.state) != begun)) {
             Some(offer) => self.begin(now, *offer, out),
             None => {
@@ -234,7 +242,8 @@ impl<M: TransferMessages> Download<M> {
         }
     }
 
-    /// Always begins with the manifest. The node knows which ranges it has verified, and asks for the rest.
+    /// Begins a transfer, always with the manifest. The node knows which ranges it has verified, and asks for
+    /// the rest.
     fn begin(&mut self, now: Instant, offer: Offer, out: &mut Outbox) {
         self.request_ranges(now, offer, Body::EMPTY, out);
     }
@@ -287,7 +296,7 @@ impl<M: TransferMessages> Download<M> {
         }
     }
 
-    /// Passes a piece that it [`expects`](Self::expects) to the node, and requests the next.
+    /// Passes an [expected](Self::expects) chunk to the node, and requests the next one.
     pub fn receive(&mut self, now: Instant, chunk: Chunk, offers: &[Offer], out: &mut Outbox) {
         let Chunk { slot, stamp, offset, total, body, .. } = chunk;
         if body.is_empty() {
@@ -300,7 +309,8 @@ impl<M: TransferMessages> Download<M> {
             && total < BYTES_MAX
             && body.len() as u64 <= total.saturating_sub(offset);
         if !fits {
-            // A piece that was requested twice arrives twice. One that comes early shows a loss.
+            // A chunk that was requested twice arrives twice, and is ignored. A chunk that arrives ahead of
+            // its turn shows that an earlier one was lost.
             if current.open.iter().skip(1).any(|(open, _)| *open == offset) {
                 current.restart::<M>(now, out);
             }
@@ -314,7 +324,7 @@ impl<M: TransferMessages> Download<M> {
     }
 }
 
-/// The sending side: the pieces that are being read for other replicas, at most one for each.
+/// The sending side: the chunks that are being read for other replicas, at most one for each.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Uploads {
     reading: SortedMap<JobId, (NodeId, ChunkRequest)>,
@@ -332,22 +342,22 @@ impl Uploads {
             return Some(request);
         };
         if *current != request {
-            // A copy, because the original would hold on to its whole frame.
+            // Copy the ranges, because the original would keep its whole frame in memory.
             self.backlog
                 .push(from, ChunkRequest { ranges: Body::new(ranges.bytes().to_vec().into()), ..request });
         }
         None
     }
 
-    /// Reads a piece of at most `bytes` for a request that it admits.
+    /// Starts the disk read of a chunk of at most `bytes`, for a request that `admit` has returned.
     pub fn read(&mut self, job: JobId, from: NodeId, request: ChunkRequest, bytes: usize, out: &mut Outbox) {
         let ChunkRequest { slot, offset, ranges, .. } = request.clone();
         self.reading.insert(job, (from, request));
         out.ship(job, Fetch::Ranges { slot, ranges, offset, bytes });
     }
 
-    /// Sends the result of a job, if it is one of these. `newest` is the slot of the newest state that this replica can send.
-    /// Returns the same replica's next request.
+    /// Sends the result of a disk read, if the job is an upload. `newest` is the slot of the newest state
+    /// that this replica can send. Returns the next waiting request of the same receiver.
     pub fn send<M: TransferMessages>(
         &mut self,
         job: JobId,
@@ -375,7 +385,7 @@ mod tests {
     use quorate_core::base::{Digest, GROUP_ONE};
     use quorate_core::wire::pbft::Message as Pbft;
 
-    /// The round trips that 1,000 pieces take.
+    /// Returns the number of round trips that 1,000 chunks take.
     fn round_trips(has_backlog: bool) -> usize {
         let offer = Offer {
             state: Vote { slot: Slot(9), digest: Digest::of(b"") },
@@ -426,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_are_pipelined_and_a_source_without_a_backlog_loses_little() {
+    fn chunks_are_pipelined_and_a_source_without_a_backlog_loses_little() {
         assert_eq!([true, false].map(round_trips), [21, 1006]);
     }
 

@@ -6,19 +6,19 @@ use quorate_core::base::{Body, GROUP_ONE, GroupId, NodeId};
 use quorate_core::limits::{is_client, is_native};
 use quorate_core::wire::members::Membership;
 
-/// The kind of any proof against a region of several nodes. It names the lowest of them, which may itself be correct.
+/// The kind of any proof against a region of several nodes. Such a proof names the region's lowest node,
+/// which may itself be correct.
 pub const FAULTY_REGION: &str = "faulty-region";
 
 /// A proof that a replica is faulty, for the node to store and to show to operators.
 #[derive(Clone, Debug, PartialEq)]
 pub struct FaultProof {
-    /// The group in which it misbehaved.
+    /// The group in which the replica misbehaved.
     pub group: GroupId,
     /// The faulty replica.
     pub accused: NodeId,
     /// The kind of proof, as one word.
     pub kind: &'static str,
-    /// The encoded proof.
     pub proof: Body,
 }
 
@@ -27,11 +27,11 @@ pub struct FaultProof {
 pub struct Claim {
     /// The group in which the violation occurred.
     pub group: GroupId,
-    /// The replica that it accuses.
+    /// The accused replica.
     pub accused: NodeId,
     /// The kind of proof, as one word.
     pub kind: &'static str,
-    /// What the replica did, for people.
+    /// A description of what the replica did, for operators.
     pub description: String,
 }
 
@@ -67,8 +67,8 @@ impl Verdict {
     }
 }
 
-/// Reports a request whose signature does not verify, unless a node has sent it. A request names no epoch, so a correct node may know
-/// another key than this replica does.
+/// Reports a request whose signature does not verify, if a native client has sent it. Nodes are not reported:
+/// a request names no epoch, so a correct node may know another key than this replica does.
 pub(crate) fn report_bad_request(group: GroupId, from: NodeId, out: &mut Outbox) {
     if is_native(from) || group == GROUP_ONE && is_client(from) {
         out.fault(from, FaultKind::BadSignature);

@@ -1,7 +1,8 @@
-//! Pipelining for a replica that catches up. With one request per round trip, it would never overtake a busy group on a WAN.
+//! Pipelining for a replica that catches up. With one request per round trip, it would never catch up with a
+//! busy group on a WAN.
 //!
-//! [`Window`] limits the requests that it has open at a source. The source keeps them in a [`Backlog`] and reads for one at a time, so
-//! a Byzantine replica gains no disk time by asking for more.
+//! [`Window`] limits the requests that the replica has open at a source. The source keeps them in a
+//! [`Backlog`] and serves one at a time, so a Byzantine replica gains no disk time by asking for more.
 
 use quorate_core::base::{NodeId, SortedMap};
 use std::collections::VecDeque;
@@ -9,7 +10,7 @@ use std::time::Duration;
 
 /// The most open requests between two replicas.
 pub(crate) const REQUESTS_MAX: usize = 64;
-/// A near source needs no pipeline.
+/// The window grows to one request per this much latency, so a nearby source gets no pipeline.
 const LATENCY_PER_REQUEST: Duration = Duration::from_millis(2);
 /// A slower answer has waited in a queue, which more requests would only lengthen.
 const LATENCY_MAX: Duration = Duration::from_millis(500);
@@ -35,13 +36,14 @@ impl Window {
         let grows = (LATENCY_PER_REQUEST * self.size as u32..LATENCY_MAX).contains(&latency);
         self.size = (if grows { self.size + 1 } else { self.size - 1 }).clamp(1, self.ceiling);
     }
-    /// The ceiling falls too, because releases without a backlog drop every request that arrives during a read.
+    /// Shrinks the window to one after a loss. The ceiling is halved too, because older releases have no
+    /// backlog and drop every request that arrives during a read.
     pub fn lost(&mut self) {
         *self = Window { size: 1, ceiling: (self.ceiling / 2).max(1) };
     }
 }
 
-/// The requests that wait while an earlier one of their sender is being read.
+/// The requests that wait while an earlier request of the same sender is being served.
 #[derive(Clone, Debug)]
 pub(crate) struct Backlog<T>(SortedMap<NodeId, VecDeque<T>>);
 
@@ -52,7 +54,7 @@ impl<T> Default for Backlog<T> {
 }
 
 impl<T: PartialEq> Backlog<T> {
-    /// Drops a repetition, and a request beyond the limit.
+    /// Queues a request, unless it is a duplicate or its sender's queue is full.
     pub fn push(&mut self, from: NodeId, request: T) {
         let queue = self.0.entry(from).or_default();
         if queue.len() < REQUESTS_MAX && !queue.contains(&request) {

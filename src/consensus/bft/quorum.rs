@@ -1,12 +1,12 @@
-//! How many replicas must agree. Nothing is hard-coded: `n` need not be `3f + 1`.
+//! Quorum sizes of a Byzantine-tolerant group, for any `n` and `f`. `n` need not be exactly `3f + 1`.
 //!
-//! Two quorums of `q` share at least `2q - n` replicas; for a correct one among them this must be at least `f + 1`, so
-//! `q = ceil((n + f + 1) / 2)`. For the live ones to make a quorum alone, `q <= n - f`, so `n >= 3f + 1` (TOCS 2002, 2.1; Malkhi and
-//! Reiter 1998 on masking quorums).
+//! Two quorums of size `q` share at least `2q - n` replicas. To include a correct one, that must be at least
+//! `f + 1`, so `q = ceil((n + f + 1) / 2)`. The correct replicas must be able to form a quorum alone, so
+//! `q <= n - f`, which gives `n >= 3f + 1` (TOCS 2002, 2.1; Malkhi and Reiter 1998 on masking quorums).
 
 use quorate_core::base::canary::{self, Canary};
 
-/// The sizes that count, for a group of `n` of which `f` may be Byzantine.
+/// The quorum sizes of a group of `n` replicas, of which `f` may be Byzantine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Quorum {
     n: usize,
@@ -18,20 +18,20 @@ impl Quorum {
     pub fn new(n: usize, f: usize) -> Option<Quorum> {
         (3 * f < n).then_some(Quorum { n, f })
     }
-    /// The largest `f` that `n` replicas tolerate.
+    /// Returns the sizes for `n` replicas with the largest `f` that they tolerate.
     pub fn most(n: usize) -> Quorum {
         assert!(0 < n);
         Quorum { n, f: (n - 1) / 3 }
     }
-    /// Replicas of the group.
+    /// The number of replicas in the group.
     pub fn n(self) -> usize {
         self.n
     }
-    /// How many of them may be Byzantine.
+    /// The number of replicas that may be Byzantine.
     pub fn f(self) -> usize {
         self.f
     }
-    /// Any two sets of so many share a correct replica.
+    /// The size of a quorum. Any two sets of this size share a correct replica.
     pub fn strong(self) -> usize {
         if canary::on(Canary::QuorumOfThirds) { 2 * self.f + 1 } else { self.exact() }
     }
@@ -39,7 +39,7 @@ impl Quorum {
     pub fn exact(self) -> usize {
         (self.n + self.f + 1).div_ceil(2)
     }
-    /// Any set of so many holds a correct replica.
+    /// `f + 1`: any set of this size includes a correct replica.
     pub fn weak(self) -> usize {
         self.f + 1
     }
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quorums_meet_in_a_correct_replica_and_the_live_ones_make_one() {
+    fn quorums_share_a_correct_replica_and_the_correct_replicas_form_one() {
         for n in 1..=64 {
             for f in 0..=n {
                 let Some(quorum) = Quorum::new(n, f) else {

@@ -1,8 +1,11 @@
-//! The parts of an operator-signed reconfiguration that do not depend on the protocol.
+//! The parts of an operator-signed reconfiguration that do not depend on the protocol. An *epoch* is the
+//! period of one membership.
 //!
-//! 1. [`check_next`] and [`check_ids`] judge the operator's request.
-//! 2. At the last slot of the epoch, each member signs its state and the next membership. [`EpochVotes`] collects those signatures.
-//! 3. A quorum of them is the next epoch's certificate. [`Certificates`] keeps the newest ones for replicas and clients that lag.
+//! 1. [`check_next`] and [`check_ids`] validate the operator's request.
+//! 2. At the last slot of the epoch, each member signs an *epoch vote* for its state and the next membership.
+//!    [`EpochVotes`] collects them.
+//! 3. A quorum of those votes is the next epoch's certificate. [`Certificates`] keeps the newest ones for
+//!    replicas and clients that lag.
 
 use super::{EpochCertificate, Quorum, Vote};
 use crate::ReconfigError;
@@ -12,8 +15,8 @@ use quorate_core::crypto::{ClusterId, Cosignature, Keyring, Signature};
 use quorate_core::wire::bft::EpochVote;
 use quorate_core::wire::members::{Membership, ReconfigRequest};
 
-/// Each kept certificate stays in memory and is logged again after every compaction. A replica or client that has missed more epochs needs
-/// an exported chain (`ctl members charter`).
+/// The most certificates that are kept. Each stays in memory and is logged again after every compaction. A
+/// replica or client that has missed more epochs needs an exported chain (`ctl members charter`).
 const CERTIFICATES_MAX: usize = 64;
 /// The most certificates in one answer. The receiver asks again for later ones.
 const ANSWER_CERTIFICATES_MAX: usize = 8;
@@ -59,23 +62,23 @@ pub(crate) fn check_ids(
     reused.map_or(Ok(()), |node| Err(ReconfigError::Returns { node }))
 }
 
-/// A succession, and its cosignature in a post-quantum cluster.
+/// An epoch vote, and its cosignature in a post-quantum cluster.
 pub(crate) type SignedEpochVote = (EpochVote, Cosignature);
 
-/// The first succession of each member of the current epoch.
+/// The first epoch vote of each member of the current epoch.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EpochVotes(SortedMap<NodeId, SignedEpochVote>);
 
-/// What [`EpochVotes::add`] has found.
+/// The result of [`EpochVotes::add`].
 pub(crate) enum EpochVoteOutcome {
     Counted,
     BadSignature,
-    /// The member has signed this other one before.
+    /// The member has signed this different vote before.
     Contradicts(SignedEpochVote),
 }
 
 impl EpochVotes {
-    /// Signs that the epoch ends with the state `vote`, and that `next` follows.
+    /// Signs a vote that the epoch ends with the state `vote`, and that `next` follows.
     pub fn sign(group: GroupId, keys: &Keyring, vote: Vote, next: &Membership) -> SignedEpochVote {
         let unsigned =
             EpochVote { epoch: next.epoch, vote, members: next.digest(), signature: Signature::NONE };
@@ -88,7 +91,7 @@ impl EpochVotes {
     pub fn add_own(&mut self, me: NodeId, own: SignedEpochVote) {
         self.0.insert(me, own);
     }
-    /// Verifies and records the succession of another member.
+    /// Verifies and records the epoch vote of another member.
     pub fn add(
         &mut self,
         group: GroupId,
@@ -107,7 +110,7 @@ impl EpochVotes {
             EpochVoteOutcome::Contradicts(first.clone())
         }
     }
-    /// The certificate of `next`, once a quorum agrees with the succession of `me`.
+    /// Returns the certificate of `next`, once a quorum agrees with the epoch vote of `me`.
     pub fn certified(&self, me: NodeId, quorum: Quorum, next: &Membership) -> Option<EpochCertificate> {
         let (own, _) = self.0.get(&me)?;
         let agreeing = || self.0.iter().filter(|(_, (other, _))| agree(own, other));
@@ -144,11 +147,11 @@ impl Certificates {
     pub fn get(&self, epoch: u64) -> Option<&EpochCertificate> {
         self.0.get(&epoch)
     }
-    /// All of them, oldest first.
+    /// Iterates over the certificates, oldest first.
     pub fn iter(&self) -> impl Iterator<Item = &EpochCertificate> {
         self.0.values()
     }
-    /// The answer to a replica or client that knows `epoch`.
+    /// Returns the certificates to send to a replica or client that knows `epoch`.
     pub fn after(&self, epoch: u64) -> impl Iterator<Item = &EpochCertificate> {
         self.0
             .range(epoch.saturating_add(1)..)

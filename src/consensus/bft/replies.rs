@@ -10,7 +10,8 @@ use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{Digest, NodeId, NodeSet};
 use std::time::Duration;
 
-/// The longest time for which a replica may defer its part in a batch whose origin does not wait for it (`Batch::awaited`).
+/// The longest time for which a replica may defer its votes on a batch whose submitter does not wait for this
+/// replica (`Batch::awaited`).
 pub const DEFERRAL_MAX: Duration = Duration::from_millis(6);
 
 /// How many equal replies complete a write or an ordered read. With fast reads, any two such sets must share a correct replica.
@@ -50,7 +51,7 @@ impl<Value: Copy + PartialEq> Tally<Value> {
     pub fn agreed(&self, enough: usize) -> Option<Value> {
         self.agreed_among(self.voted, enough)
     }
-    /// The same, counting only `voters`.
+    /// Like `agreed`, but counts only `voters`.
     pub fn agreed_among(&self, voters: NodeSet, enough: usize) -> Option<Value> {
         let count = |nodes: NodeSet| NodeSet(nodes.0 & voters.0).len();
         self.votes.iter().find(|(_, nodes)| enough <= count(*nodes)).map(|(value, _)| *value)

@@ -1,7 +1,9 @@
 //! [`Spacing`]: lets a replica skip periodic snapshots of a large state that has changed little.
 //!
-//! A replica skips up to 31 periodic snapshots in a row while the log since its last one is below a quarter of the state. It still attests
-//! to the state at those slots. A snapshot's slot tells how long it can stay the newest, so the others attest to it that long.
+//! A *period* is the number of slots between two scheduled snapshots. A replica skips up to 31 snapshots in a
+//! row while the log since its last one is below a quarter of the state. It still signs checkpoints of the
+//! state at those slots. A snapshot's slot determines how long it can remain a replica's newest, so the other
+//! replicas know how long to keep attesting to it.
 
 use quorate_core::base::Slot;
 
@@ -13,9 +15,10 @@ pub(crate) const LONG_LIVED_MAX: usize = PERIODS_MAX.ilog2() as usize;
 const PERIOD_BYTES: u64 = 1 << 20;
 const WRITE_AMPLIFICATION_MAX: u64 = 4;
 
-/// The slot by which a replica replaces its snapshot of `slot`, if that can be more than a period later.
+/// Returns the slot by which a replica must replace its snapshot of `slot`, if that can be more than a period
+/// later.
 ///
-/// It depends on the slot alone, so that the others know for how long they must attest to that state.
+/// It depends on the slot alone, so that the other replicas know for how long they must attest to that state.
 pub(crate) fn lifetime_end(slot: Slot, period: u64) -> Option<Slot> {
     let periods = 1 << ((slot.0 / period) | PERIODS_MAX).trailing_zeros();
     (slot.0.is_multiple_of(period) && 1 < periods).then(|| Slot(slot.0 + periods * period))
@@ -23,18 +26,19 @@ pub(crate) fn lifetime_end(slot: Slot, period: u64) -> Option<Slot> {
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Spacing {
-    /// The size of the newest snapshot that was written since the start.
+    /// The size of the newest snapshot that was written since the node started.
     pub state_bytes: u64,
     /// The bytes of values in the skipped periods.
     skipped_bytes: u64,
 }
 
 impl Spacing {
-    /// Whether to skip the snapshot at `slot`, which ends a period with `bytes` of values. The newest snapshot is of `newest`.
+    /// Returns whether to skip the snapshot at `slot`, which ends a period with `bytes` of values. `newest`
+    /// is the slot of the newest snapshot.
     pub fn skips(&mut self, newest: Slot, slot: Slot, period: u64, bytes: u64) -> bool {
         let periods = slot.0.saturating_sub(newest.0) / period;
         let bytes = std::mem::take(&mut self.skipped_bytes) + bytes;
-        // A snapshot at such a distance may live as long again.
+        // A snapshot that is taken a power of two periods later may remain the newest for as long again.
         let factor = if periods.is_power_of_two() { WRITE_AMPLIFICATION_MAX } else { 1 };
         let skips = lifetime_end(newest, period).is_some_and(|end| slot < end)
             && (bytes + periods.max(1) * PERIOD_BYTES) * factor < self.state_bytes;

@@ -1,25 +1,27 @@
-//! [`Trail`]: keeps the log behind the newest snapshot for a peer that is catching up.
+//! [`Trail`]: keeps part of the log below the newest snapshot for a peer that is catching up.
 //!
-//! Without that log, a state that takes longer to fetch than the next snapshot takes to make is too old when it arrives, and the peer
-//! fetches one state after another for as long as the load lasts.
+//! Suppose that fetching a state takes longer than the interval between snapshots. Without that log, the
+//! state is too old when it arrives, and the peer fetches one state after another for as long as the load
+//! lasts.
 
 use quorate_core::base::{Slot, Term};
 
 /// The log may always begin this many snapshots before the newest stable one.
 const SNAPSHOTS: usize = 3;
-/// Snapshots of short values follow each other quickly, so there may be more if their values have at most this many bytes.
+/// With short values, snapshots follow each other quickly. The log may then span more of them, as long as its
+/// values have at most this many bytes.
 const BYTES_MAX: u64 = 256 << 20;
-/// A larger state takes longer to fetch, so the log may also be this many times its size. That is enough for a peer that fetches faster
-/// than the log grows, and no other can catch up.
+/// A larger state takes longer to fetch, so the log may also be this many times the state's size. That is
+/// enough for a peer that fetches faster than the log grows, and a slower peer can never catch up.
 pub(crate) const STATES_MAX: u64 = 2;
-/// What a slot counts toward that size besides its value, for its records and its index in memory.
+/// The bytes that a slot adds to the log's size besides its value, for its records and its index in memory.
 const SLOT_BYTES: u64 = 256;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Trail {
     /// The stable snapshots above the start of the log, each with the bytes of the values since the one before.
     pub snapshots: Vec<(Slot, Term, u64)>,
-    /// The bytes of the values that count toward the next of them.
+    /// The bytes of the values since the last of `snapshots`.
     pub pending_bytes: u64,
 }
 
@@ -28,7 +30,8 @@ impl Trail {
         self.snapshots.push((slot, term, std::mem::take(&mut self.pending_bytes)));
     }
 
-    /// Removes the snapshots that are not needed or exceed the limits, and returns the newest of them. A peer needs the log above `needed`.
+    /// Removes the snapshots that are not needed or exceed the limits, and returns the newest one removed. A
+    /// peer needs the log above `needed`.
     pub fn release(
         &mut self,
         needed: Option<Slot>,

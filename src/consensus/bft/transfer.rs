@@ -20,7 +20,8 @@ pub(crate) fn snapshot_bytes(memory_mib_max: u32) -> u64 {
     }
 }
 
-/// Like `snapshot_bytes`, for a group whose snapshots cost what has changed.
+/// Like `snapshot_bytes`, for a group with incremental snapshots, whose cost depends only on what has
+/// changed.
 pub(crate) fn short_log_bytes(memory_mib_max: u32) -> u64 {
     match memory_mib_max {
         0 => u64::MAX,

@@ -1,13 +1,17 @@
-//! Decides when the store may forget: tombstones once they are stable, and expired keys once no host can renew them.
+//! Decides when the store of an eventually consistent group may delete tombstones and expired keys:
+//! tombstones once they are stable, and expired keys once no replica can renew them.
 //!
-//! A tombstone makes a deletion visible to a repair, and decides against earlier concurrent values. It can go once it is *stable*: every
-//! member has reported a vector that covers it, and this replica has that member's own writes up to that report. The core logs the stable
-//! vector in a `Collect` entry. A tombstone also waits until the values that it has defeated are stable, and stays while it resets a live
-//! total.
+//! A tombstone makes a deletion visible to a repair, and wins against earlier concurrent values. It can be
+//! deleted once it is *stable*: every member has reported a version vector that covers it, and this replica
+//! has that member's own writes up to that report. The core logs the stable vector in a `Collect` entry. A
+//! tombstone also waits until the values that it has defeated are stable, and stays as long as it resets the
+//! running total of a live counter.
 //!
-//! Each status carries the time up to which its vector includes the sender's writes. The receiver caps it at its own clock, so one fast
-//! clock confirms nothing early. The *horizon* is the least of these times. A `Reclaim` entry deletes the hidden keys whose deadline is
-//! stable and not after the horizon. An only member uses the time that a majority of the nodes has reached.
+//! An expired key is only *hidden* at first. Each status carries the time up to which its vector includes the
+//! sender's writes. The receiver caps that time at its own clock, so one fast clock confirms nothing early.
+//! The *horizon* is the earliest of these times. A `Reclaim` entry deletes the hidden keys whose deadline is
+//! stable and not after the horizon. A group's only member uses the time that a majority of the nodes has
+//! reached.
 
 use super::Eventual;
 use crate::Outbox;
@@ -41,7 +45,8 @@ impl Eventual {
         }
     }
 
-    /// The time that this replica has passed. An only host has no peer to confirm it, and relies on the clocks of the other nodes.
+    /// Returns the time that this replica has passed. A group's only replica has no peer to confirm it, and
+    /// relies on the clocks of the other nodes.
     fn passed(&self) -> Stamp {
         match self.hosts.replicas.len() {
             1 => self.time_bounds.map_or(Stamp::ZERO, |bounds| bounds.earliest.min(self.log.timestamp())),
@@ -49,7 +54,8 @@ impl Eventual {
         }
     }
 
-    /// The deadline that the peers must pass before the store can delete a hidden key, if they can all be asked.
+    /// Returns the deadline that the peers must pass before the store can delete a hidden key, if all peers
+    /// are connected.
     pub(super) fn awaited_deadline(&self) -> Option<Stamp> {
         let (deadline, _) = self.report?.first_expired?;
         let may_write = self.has_space && self.current_service() == Service::Local;

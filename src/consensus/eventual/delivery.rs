@@ -1,12 +1,13 @@
-//! [`Delivery`]: holds the updates of peers until everything that they depend on is in the log.
+//! [`Delivery`]: causal delivery. It holds the updates of peers until everything that they depend on is in the log.
 //!
-//! Nothing is sent twice. An update that is lost, or dropped here, leaves a gap that a repair fills.
+//! An update is never retransmitted. One that is lost, or dropped here, leaves a gap that a repair fills.
 
 use quorate_core::base::{NodeId, SortedMap};
 use quorate_core::limits::MIB;
 use quorate_core::wire::crdt::{Packet, Update, VersionVector};
 
-/// Beyond this, the oldest updates of the fullest queue are dropped. A repair will cover those, and the newest continue from its end.
+/// Beyond this size, the oldest updates of the fullest queue are dropped. A repair will fetch those, and the
+/// newer updates continue where it ends.
 const HELD_BYTES_MAX: usize = 16 * MIB;
 /// What a held update costs beside its packet.
 const OVERHEAD_BYTES: usize = 256;
@@ -19,7 +20,8 @@ pub(super) struct Delivery {
     queues: SortedMap<NodeId, Queue>,
 }
 
-/// The updates of one origin, by their last counter. Only the packets have the changes.
+/// The held updates of one replica, keyed by the counter of their last write. The changes themselves are only
+/// in the packets.
 #[derive(Default)]
 struct Queue {
     updates: SortedMap<u64, (Update<'static>, Packet)>,
@@ -46,7 +48,7 @@ impl Delivery {
         &self.vector
     }
 
-    /// The store has these writes: its own, or those of a repair.
+    /// Records that the store has these writes, which are its own or came from a repair.
     pub fn include(&mut self, vector: &VersionVector) {
         self.vector.merge(vector);
     }
@@ -62,7 +64,8 @@ impl Delivery {
         self.queues.retain(|_, queue| !queue.updates.is_empty());
     }
 
-    /// The hosts have changed, and nothing more may come from a former one.
+    /// Drops all held updates when the members change, because nothing more may be accepted from a removed
+    /// one.
     pub fn drop_held(&mut self) {
         self.queues.clear();
     }

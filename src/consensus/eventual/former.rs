@@ -1,17 +1,23 @@
-//! A replica that was removed while it was away hands over its writes when it returns.
+//! Lets a replica that was removed from an eventually consistent group while it was away hand over its writes
+//! when it returns.
 //!
-//! The *former* replica closes, and offers its final vector to the hosts. A host that lacks some of those writes fetches them by a repair,
-//! and confirms the offer. The writes keep their dots, so it does no harm if several hosts merge them, or one does so twice. A node that
-//! has left the cluster has no links, and relays the packets through the members' admin endpoints.
+//! The *former* replica stops accepting writes, and offers its final version vector to the *hosts*, the nodes
+//! that hold the current replicas. A host that lacks some of those writes fetches them by a repair, and
+//! confirms the offer. The writes keep their dots (replica and counter), so it does no harm if several hosts
+//! merge them, or if one does so twice. A node that has left the cluster has no peer connections, and relays
+//! the packets through the members' admin endpoints.
 //!
 //! Each risk is followed by its defence:
 //!
-//! - The hosts have collected tombstones without waiting for these *late* writes, and not all hosts the same ones. A store that decides
-//!   against a late write says so in a write of its own (`quorate_store::crdt::late`).
-//! - The former replica has writes of a host that has lost its state since, and has used their dots again. No write of another host is
-//!   taken from it. The late writes may depend on those, so they wait until that host has delivered all that it has.
-//! - The node has joined the class again, and its new replica continues the counter. The node starts that one only after the handover.
-//! - Another node has had the position since. The admin endpoint refuses the handover.
+//! - The hosts have collected tombstones without waiting for these *late* writes, and not all hosts have
+//!   collected the same ones. A store that rejects a late write records that in a write of its own
+//!   (`quorate_store::crdt::late`).
+//! - The former replica has writes of a host that has since lost its state and used their dots again. So no
+//!   write of another host is accepted from the former replica. The late writes may depend on those, so they
+//!   wait until that host has delivered all that it has.
+//! - The node has joined the class again, and its new replica continues the same counter. The node starts the
+//!   new replica only after the handover.
+//! - Another node has held the position since. The admin endpoint refuses the handover.
 
 use super::Eventual;
 use super::peers::Peer;
@@ -21,23 +27,24 @@ use quorate_core::wire::crdt::control::Stage;
 use quorate_core::wire::crdt::former::Former;
 use quorate_core::wire::crdt::{Dot, Message, Packet, VersionVector};
 
-/// The state of a replica that is no host any more.
+/// The state of a replica that has been removed from the group.
 pub(super) struct Departure {
-    /// The hosts that it can reach over links.
+    /// The hosts that the replica can reach over peer connections.
     recipients: NodeSet,
-    /// No later entry changes the store's vector.
+    /// The last slot that can change the store's vector.
     end: Option<Slot>,
     is_taken: bool,
 }
 
-/// The offer that a repair fetches.
+/// A former replica's offer, which a repair is fetching.
 pub(super) struct Late {
     pub offered: VersionVector,
-    /// The part of it that the store's vector is to include.
+    /// The part of the offer that the store's vector is to include.
     pub accepted: VersionVector,
 }
 
-/// The newest packet of a handover for each node without a link. Whoever loses one repeats its request.
+/// The newest handover packet for each node without a peer connection. If one is lost, the request is
+/// repeated.
 pub(super) type Relayed = SortedMap<NodeId, Packet>;
 
 impl Eventual {
@@ -49,7 +56,7 @@ impl Eventual {
         self.repair = None;
     }
 
-    /// Call it once the replica has closed.
+    /// Fixes the last slot of a departing replica. Call it once the replica has stopped accepting writes.
     pub(super) fn advance_departure(&mut self) {
         if let Some(departure) = &mut self.departure {
             departure.end.get_or_insert(self.log.last());
@@ -61,7 +68,7 @@ impl Eventual {
         self.store.as_ref().filter(|_| self.log.is_applied(end)).map(|store| &store.vector)
     }
 
-    /// Whether this replica is no host any more, and can be deleted without a loss.
+    /// Whether this replica has been removed, and can be deleted without losing a write.
     pub(super) fn has_handed_over(&self) -> bool {
         let is_taken = self.departure.as_ref().is_some_and(|departure| departure.is_taken);
         self.final_vector().is_some_and(|vector| is_taken || vector.total() == 0)
@@ -91,7 +98,8 @@ impl Eventual {
         self.relayed.remove(&to).or_else(|| self.offer())
     }
 
-    /// All that a former replica takes from its peers.
+    /// Handles the only packets that a former replica accepts: confirmations of its offer, and repair
+    /// requests.
     pub(super) fn receive_as_former(&mut self, from: NodeId, packet: &Packet, out: &mut Outbox) {
         if let Some(Former::Taken(vector)) = Former::decode(packet.0.bytes()) {
             let is_taken = self.final_vector() == Some(&vector);
@@ -129,7 +137,8 @@ impl Eventual {
         }
     }
 
-    /// How many of the writes up to `last` this replica is to have after the handover. `None` while their origin may still deliver more.
+    /// Returns the last of the offered writes up to `last` that this replica is to have after the handover.
+    /// Returns `None` while the replica that made them may still deliver more.
     fn acceptable(&self, last: Dot, own: &VersionVector) -> Option<Dot> {
         let is_offered = self.peers.iter().any(|peer| peer.id == last.node && last.counter <= peer.offered);
         if is_offered || !self.hosts.positions().contains(last.node) || own.contains(last) {

@@ -1,6 +1,7 @@
-//! [`Log`]: one replica's own log. It commits each entry once it is durable, and after a start replays the entries above the snapshot.
+//! [`Log`]: the local log of one eventually consistent replica. It commits each entry once it is durable, and after a restart replays the entries above the snapshot.
 //!
-//! A replay makes the store produce the same packets again. The core drops them until the store reports its `Start` entry.
+//! A replay makes the store produce the same packets again. The core drops them until the store reports its
+//! `Start` entry.
 
 use crate::merging::TimeBounds;
 use crate::{Fetch, Fetched, Outbox, RecoveryError};
@@ -13,14 +14,14 @@ use std::collections::VecDeque;
 
 /// The term of all entries. A restored backup begins in it too.
 const TERM: Term = Term(1);
-/// With this many entries or bytes not yet applied, the updates of peers wait, so that they leave room for clients.
+/// With this many entries or bytes not yet applied, the updates of peers wait, to leave capacity for clients.
 const CONGESTED: (usize, usize) = (1024, 32 * MIB);
-/// With this many, batches are refused.
+/// With this many entries or bytes not yet applied, batches are refused.
 const FULL: (usize, usize) = (4096, 128 * MIB);
 /// The entries and bytes of one read during the replay.
 const FETCHED: (usize, usize) = (256, MIB);
 
-/// What the records of a log add up to.
+/// The state that is built up while the log's records are replayed.
 #[derive(Default)]
 pub struct Replay {
     compacted: Slot,
@@ -57,7 +58,7 @@ pub(super) struct Log {
     last: Slot,
     /// The timestamp of the next entry.
     stamp: Stamp,
-    /// The entry with which the time last went back.
+    /// The slot of the last entry that set the log's time back.
     rewound: Slot,
     commit: Slot,
     applied: Slot,
@@ -112,7 +113,7 @@ impl Log {
         })
     }
 
-    /// A crash may have come between a snapshot and its record.
+    /// Records the compaction of the log, in case a crash came between a snapshot and its compaction record.
     pub fn start(&mut self, out: &mut Outbox) {
         self.compact(self.commit, out);
     }
@@ -122,7 +123,8 @@ impl Log {
     pub fn commit(&self) -> Slot {
         self.commit
     }
-    /// Every write that this replica has acknowledged or shown is at or below this slot.
+    /// Returns a slot at or below which lies every write that this replica has acknowledged or shown to a
+    /// reader.
     pub fn read_index(&self) -> Slot {
         self.commit.max(self.recovered).max(self.rewound)
     }
@@ -132,7 +134,7 @@ impl Log {
     pub fn last_applied(&self) -> Slot {
         self.applied
     }
-    /// The store has applied all entries before this time.
+    /// Returns a time before which the store has applied all entries.
     pub fn applied_until(&self) -> Stamp {
         self.unapplied.front().map_or(self.stamp, |(_, _, stamp)| self.stamp.min(*stamp))
     }
@@ -152,8 +154,11 @@ impl Log {
         entries <= self.unapplied.len() || bytes <= self.unapplied_bytes
     }
 
-    /// A time that is ahead must not outlast the wrong clock, or keys would expire early ever after. The own clock alone cannot take it
-    /// back: if that is slow, new deadlines would be in the past for the other replicas.
+    /// Advances the log's time, or sets it back if it exceeds `bounds`.
+    ///
+    /// A time that came from a fast clock must be undone once that clock is corrected, or keys would expire
+    /// early from then on. The local clock alone may not set the time back: if it is slow, new deadlines
+    /// would be in the past for the other replicas.
     pub fn set_clock(&mut self, clock: Stamp, bounds: Option<TimeBounds>, out: &mut Outbox) {
         if let Some(bounds) = bounds.filter(|bounds| bounds.is_exceeded_by(self.stamp)) {
             self.stamp = bounds.latest;
@@ -182,7 +187,8 @@ impl Log {
         }
     }
 
-    /// The slot serves as the sequence number, so the session table admits every packet.
+    /// Appends a packet for the store. The slot serves as the sequence number, so the session table admits
+    /// every packet.
     pub fn append_packet(&mut self, Packet(body): Packet, out: &mut Outbox) -> Slot {
         let (origin, sequence) = (Origin { node: self.me, lane: LANE, boot: 0 }, self.last.next().0);
         let kind = EntryKind::Batch;
@@ -211,7 +217,8 @@ impl Log {
         }
     }
 
-    /// Peers never read this log, so it need not keep anything that a snapshot holds.
+    /// Compacts the log up to `slot`. Peers never read this log, so it need not keep anything that a snapshot
+    /// holds.
     pub fn compact(&mut self, slot: Slot, out: &mut Outbox) {
         if self.compacted < slot {
             self.compacted = slot;
@@ -247,7 +254,7 @@ impl Log {
 
     pub fn settle(&mut self, out: &mut Outbox) {
         if self.is_replaying() {
-            // One read is applied while the next is under way.
+            // The entries of one disk read are applied while the next read is under way.
             if self.fetch == FetchState::Idle && self.fetch_from <= self.applied.next() {
                 (self.fetch_from, self.fetch) = (self.commit.next(), FetchState::Pending);
                 let count = FETCHED.0.min((self.recovered.0 - self.commit.0) as usize);

@@ -1,27 +1,35 @@
-//! Joining and leaving. The catalog decides who the hosts are, and each replica follows at its own pace.
+//! How replicas join and leave an eventually consistent group. The catalog decides which nodes hold a replica
+//! (the *hosts*), and each replica follows it at its own pace.
 //!
-//! - A joiner copies a whole state by a repair before it merges any update. An update alone could bring a value whose tombstone the others
-//!   have collected.
-//! - It continues the counter of its position. If that position had an earlier holder, any host may have writes of that one, so the joiner
-//!   writes only once it has caught up with all of them.
-//! - A leaver stops accepting writes, and is done when the remaining members that it can reach have all that it has.
+//! - A joining replica copies a whole state by a repair before it merges any update. An update alone could
+//!   bring a value whose tombstone the others have collected.
+//! - It continues the write counter of its position (node id). If that position had an earlier holder, any
+//!   host may have writes of that holder, so the joining replica writes only once it has caught up with all
+//!   hosts.
+//! - A leaving replica *closes*, which means that it stops accepting writes. It is done when the remaining
+//!   members that it can reach have all its writes.
 //!
-//! The node derives the *hosts* and a rising *epoch* from the class's placement in the catalog, and gives them to the core. A status names
-//! its sender's epoch, generation and stage: empty, catching up, ready or closed. A move ends when every joiner and every running host
-//! reports no obstacle. A member that is down follows later.
+//! The node derives the hosts and an increasing *epoch* from the class's placement in the catalog, and gives
+//! them to the core. A status names its sender's epoch, generation (the number of earlier holders of its
+//! position) and stage: empty, catching up, ready or closed. A *move*, which is a change of hosts, ends when
+//! every joining replica and every running host reports no obstacle. A member that is down follows later.
 //!
 //! Each risk is followed by its defence:
 //!
-//! - A joiner gets a value, but never its collected tombstone. It merges nothing before its first repair, whose source must be in its epoch
-//!   and so waits for it before collecting.
-//! - A member with an old catalog collects without a joiner, or passes on a late write of a removed host. Only statuses of the replica's
-//!   own epoch count for stability. It must also have the writes of former hosts that they name.
-//! - A replica falls back to an earlier epoch. It sends no status before an entry that follows the catalog in its log is applied.
-//! - Two holders of a position use one dot. The new one continues the counter once it has all that each host had on entering the epoch. An
-//!   `Admit` entry records that. Vectors therefore never exceed 63 entries.
-//! - The old replica at a reused position still runs. Packets count only after a status with the expected generation.
-//! - A leaver accepts a write after its handover. It closes first, and starts closed. If all members leave, they close when a joiner is
-//!   ready.
+//! - A joining replica gets a value, but never its collected tombstone. It merges nothing before its first
+//!   repair. The source of that repair must be in its epoch, and therefore waits for it before collecting.
+//! - A member with an old catalog collects tombstones without waiting for a joining replica, or passes on a
+//!   late write of a removed host. Only statuses of the replica's own epoch count for stability. The replica
+//!   must also have the writes of former hosts that those statuses name.
+//! - A replica falls back to an earlier epoch. It sends no status until it has applied an entry that follows
+//!   the catalog in its log.
+//! - Two holders of a position use the same dot (position and counter). The new holder continues the counter
+//!   only once it has all that each host had on entering the epoch. An `Admit` entry records that. Version
+//!   vectors therefore never exceed 63 entries.
+//! - The old replica at a reused position still runs. Packets count only after a status with the expected
+//!   generation.
+//! - A leaving replica accepts a write after its handover. It closes first, and is closed after a restart. If
+//!   all members leave, they close when a joining replica is ready.
 
 use super::Eventual;
 use crate::Outbox;
@@ -33,17 +41,18 @@ use quorate_core::wire::crdt::control::{Control, Stage};
 /// This replica's part in the changes of members.
 #[derive(Default)]
 pub(super) struct Transition {
-    /// The first entry under the current hosts. Once it is applied, their catalog is durable, and the store's vector includes all that
-    /// this replica has taken from former hosts.
+    /// The slot of the first entry under the current hosts. Once it is applied, their catalog is durable, and
+    /// the store's vector includes all that this replica has accepted from former hosts.
     entered: Option<Slot>,
     /// `Empty`, `CatchingUp` or `Ready`, once the store has reported.
     joined: Stage,
     /// The slot of the last `Control::Admit`.
     admission: Slot,
     is_closing: bool,
-    /// No batch of a client follows this slot.
+    /// Once the replica has closed, the slot after which no client's batch follows.
     closed: Option<Slot>,
-    /// The vector after that slot. The members may never catch up with the current one, which grows with their own writes.
+    /// The store's vector at the slot `closed`. The current vector keeps growing with the other members'
+    /// writes, so they might never catch up with that one.
     to_hand_over: Option<VersionVector>,
 }
 
@@ -56,7 +65,8 @@ impl Eventual {
         self.delivery.drop_held();
         (self.hosts, self.repair, self.transition.entered) = (hosts, None, None);
         self.transition.to_hand_over = None;
-        // If all members leave, they serve until a successor can. After a restart this replica may have reported its last write already.
+        // If all members leave, they keep serving until a successor can. But after a restart, this replica
+        // may already have reported its last write, so it closes at once.
         let is_needed = self.hosts.goal.and(self.hosts.current).is_empty() && self.store.is_some();
         self.transition.is_closing |= self.is_leaving() && !is_needed;
     }
@@ -80,7 +90,8 @@ impl Eventual {
     pub(super) fn has_state(&self) -> bool {
         Stage::Empty < self.transition.joined
     }
-    /// A node stops sending its batches when `current_service` says so, but those of the same burst still arrive.
+    /// Whether to accept a client's batch. A node stops sending batches when `current_service` says so, but
+    /// those of the same turn still arrive.
     pub(super) fn accepts_batches(&self) -> bool {
         self.is_admitted() && self.transition.closed.is_none()
     }
@@ -94,7 +105,8 @@ impl Eventual {
         }
     }
 
-    /// `Unknown` until this replica may speak for the current epoch.
+    /// Returns the stage to report. It is `Unknown` until the first entry of the current epoch has been
+    /// applied.
     pub(super) fn stage(&self) -> Stage {
         match () {
             _ if !self.transition.entered.is_some_and(|slot| self.log.is_applied(slot)) => Stage::Unknown,

@@ -1,7 +1,9 @@
-//! [`Eventual`]: the core of a class whose replicas accept writes without a quorum. `docs/internals/protocols.md#the-eventual-class` has the design.
+//! [`Eventual`]: the protocol core of an eventually consistent group, whose replicas accept writes without a quorum. `docs/internals/protocols.md#the-eventual-class` has the design.
 //!
-//! Each replica has a log of its own (`log`), which holds its clients' batches and the packets that its store must merge or answer. An
-//! entry is committed as soon as it is durable. The store sends packets back, which the host delivers as messages from this replica itself.
+//! Each replica has a log of its own (`log`), which holds its clients' batches and the packets that its store
+//! must merge or answer. An entry is committed as soon as it is durable. The store sends packets back, which
+//! the driver delivers as messages from this replica itself. A *host* is a node that holds a replica of the
+//! group.
 //!
 //! - `delivery`: the updates of peers enter the log in causal order.
 //! - `peers`: replicas exchange version vectors, which show who lags and which writes are stable.
@@ -9,7 +11,7 @@
 //! - `collection`: tombstones and expired keys are deleted once no host needs them.
 //! - `members`: replicas join and leave.
 //! - `former`: a replica that was removed while it was away hands over its writes.
-//! - `rebuild`: a replica that has lost its state begins anew.
+//! - `rebuild`: a replica that has lost its state starts again from an empty one.
 
 mod collection;
 mod delivery;
@@ -44,7 +46,7 @@ const TICK: Duration = Duration::from_millis(100);
 pub struct Eventual {
     me: NodeId,
     boot: u64,
-    /// 0 for an initial member.
+    /// The number of earlier holders of this replica's position. It is 0 for an initial member.
     generation: u32,
     hosts: Hosts,
     transition: Transition,
@@ -53,11 +55,11 @@ pub struct Eventual {
     log: Log,
     time_bounds: Option<TimeBounds>,
     has_started: bool,
-    /// It has lost its state, and may not write yet.
+    /// Whether the replica has lost its state, and may not write yet.
     is_rebuilding: bool,
     /// The store's last report; `None` until it has applied the log of earlier incarnations.
     store: Option<Report>,
-    /// The rest of it; `None` below feature level 4.
+    /// The additional part of the store's last report. `None` below feature level 4.
     report: Option<StoreReport>,
     delivery: Delivery,
     peers: Peers,
@@ -164,7 +166,7 @@ impl Eventual {
                 self.store = Some(report);
                 return;
             }
-            // The store is replaying the log, and an earlier incarnation has sent these.
+            // The store is replaying the log, so an earlier incarnation has already sent these packets.
             _ if self.store.is_none() => return,
             Some(Message::Differences { id, nodes, are_leaves }) => {
                 return self.receive_differences(id, nodes, are_leaves);
@@ -188,7 +190,7 @@ impl Eventual {
             Some(Former::Offer(generation, vector)) => {
                 return self.receive_offer(now, (from, generation), vector, out);
             }
-            // It answers an earlier incarnation or replica.
+            // This answers an offer by an earlier incarnation or replica.
             Some(Former::Taken(_)) => return,
             None => {}
         }
@@ -213,7 +215,7 @@ impl Eventual {
             {
                 self.receive_answer(now, from, answer, packet, out);
             }
-            // That is no fault: one of the two nodes lacks the newest catalog.
+            // An unrecognised sender is not faulty: one of the two nodes lacks the newest catalog.
             Some(_) if !self.peers.is_recognized(from) => {}
             Some(Message::Update(update)) if update.last.node == from => {
                 self.delivery.hold(update, packet.clone());
@@ -227,7 +229,7 @@ impl Eventual {
         }
     }
 
-    /// Passes a peer's request to the store. The peer repeats one that is dropped.
+    /// Passes a peer's request to the store. If the request is dropped, the peer repeats it.
     fn serve(&mut self, request: &Packet, out: &mut Outbox) {
         if self.store.is_some() && !self.log.is_full() {
             self.log.append_packet(request.clone(), out);

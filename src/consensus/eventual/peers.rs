@@ -1,6 +1,8 @@
-//! [`Peers`]: what a replica knows of the other hosts' version vectors.
+//! [`Peers`]: what an eventually consistent replica knows of the other replicas' version vectors.
 //!
-//! A replica sends its vector to a peer at each tick until the peer has acknowledged it, so an idle group sends nothing.
+//! A replica sends its vector to a peer in a *status* at each tick until the peer has acknowledged it, so an
+//! idle group sends nothing. A *host* is a node that holds a replica, and the *epoch* counts the changes of
+//! hosts.
 
 use super::TICK;
 use crate::merging::Hosts;
@@ -22,7 +24,8 @@ const SILENT_TICKS_MAX: u32 = 10;
 pub(super) struct Peers {
     all: Vec<Peer>,
     epoch: u64,
-    /// The positions whose holder has made all their writes.
+    /// The positions that still have their first holder, which has therefore made all writes of that
+    /// position.
     initial: NodeSet,
     unlinked: NodeSet,
 }
@@ -31,42 +34,45 @@ pub(super) struct Peers {
 pub(super) struct Peer {
     pub id: NodeId,
     generation: u32,
-    /// Whether the replica at this position is the one with that generation. A node that has left and returned runs its old replica until
-    /// it has the catalog.
+    /// Whether the replica at this position is known to have the expected `generation`. A node that has left
+    /// and returned runs its old replica until it has the new catalog.
     is_recognized: bool,
-    /// Its newest epoch.
+    /// The newest epoch that the peer has reported.
     epoch: u64,
-    /// The writes that it has reported as durable.
+    /// The writes that the peer has reported as durable.
     pub vector: VersionVector,
-    /// `vector` includes its writes before this time.
+    /// `vector` includes all of the peer's writes before this time.
     time: Stamp,
-    /// Its stage, and its first vector, in this replica's epoch.
+    /// The peer's stage, and its first reported vector, in this replica's epoch.
     pub stage: Stage,
     first: Option<VersionVector>,
-    /// The newest of its vectors whose own writes this replica has, and its time. Its later writes depend on all of these.
+    /// The newest of the peer's vectors of which this replica has all the peer's own writes, and that
+    /// vector's time. The peer's later writes depend on everything in it.
     confirmed: VersionVector,
     confirmed_time: Stamp,
     /// The total of this replica's vector and its stage, as far as the peer knows them.
     acknowledged: u64,
     acknowledged_stage: Stage,
     wants_reply: bool,
-    /// The statuses that were sent since its last one, and when the next may be.
+    /// The number of statuses sent to the peer since it last sent one, and the earliest time for the next.
     unanswered: u32,
     next_status: Instant,
-    /// Writes that it has and this replica lacks, and when to fetch them.
+    /// A vector with writes that the peer has and this replica lacks, and when to fetch them.
     lag: Option<(VersionVector, Instant)>,
-    /// Its incarnation that has last asked to be forgotten (`rebuild`), and the end of the own log then.
+    /// The peer's last incarnation that asked to be forgotten (`rebuild`), and the end of this replica's log
+    /// at that time.
     forgotten: (u64, Slot),
-    /// Its vector when it had forgotten this replica.
+    /// The peer's vector when it confirmed that it has forgotten this replica's lost state.
     pub at_reset: Option<VersionVector>,
-    /// The last own write that the former replica on its node has offered (`former`). Its new replica continues after that one.
+    /// The counter of the last own write that the former replica on the peer's node has offered (`former`).
+    /// The new replica continues after it.
     pub offered: u64,
 }
 
 /// What this replica needs each peer to confirm.
 #[derive(Clone, Copy)]
 pub(super) struct Awaited {
-    /// The total of the own vector, and the own stage.
+    /// The total of this replica's vector, and this replica's stage.
     pub total: u64,
     pub stage: Stage,
     /// A time that the peer is to pass.
@@ -130,18 +136,20 @@ impl Peers {
     pub fn set_links(&mut self, linked: NodeSet) {
         self.unlinked = NodeSet(!linked.0);
     }
-    /// The link is new, so the peer may answer again.
+    /// Resets the back-off of statuses, because the link is new and the peer may answer again.
     pub fn lost(&mut self, id: NodeId) {
         if let Some(peer) = self.get(id) {
             (peer.unanswered, peer.next_status) = (0, Instant::ZERO);
         }
     }
 
-    /// Returns whether it has forgotten the peer's state now. `last` is the end of the own log.
+    /// Forgets the state of a peer that is rebuilding in incarnation `boot`. Returns false if that was done
+    /// before. `last` is the end of this replica's log.
     pub fn forget(&mut self, id: NodeId, boot: u64, last: Slot) -> bool {
         let Some(peer) = self.get(id).filter(|peer| peer.forgotten.0 < boot) else { return false };
         let Peer { generation, is_recognized, epoch, .. } = *peer;
-        // What this replica must cover can be gone with the peer's state.
+        // The writes in `at_reset`, which this replica must catch up with, may have been lost with the peer's
+        // state.
         let at_reset = peer.at_reset.as_ref().map(|_| VersionVector::default());
         *peer = Peer {
             id,
@@ -159,12 +167,13 @@ impl Peers {
     }
     pub fn confirm_reset(&mut self, id: NodeId, vector: VersionVector) {
         if let Some(peer) = self.get(id).filter(|peer| peer.at_reset.is_none()) {
-            // It may have acknowledged a status that it has forgotten since.
+            // The peer may have acknowledged a status that it has forgotten since.
             (peer.acknowledged, peer.acknowledged_stage, peer.at_reset) = (0, Stage::Unknown, Some(vector));
         }
     }
 
-    /// The node's new replica has not started, so it has nothing that a joiner must wait for.
+    /// Records the offer of a node's former replica. The node's new replica has not started, so it has
+    /// nothing that a joining replica must wait for.
     pub fn receive_offer(&mut self, from: NodeId, offered: &VersionVector) {
         if let Some(peer) = self.get(from).filter(|peer| !peer.is_recognized) {
             peer.offered = offered.get(from);
@@ -185,8 +194,8 @@ impl Peers {
         peer.vector.merge(&status.vector);
         peer.wants_reply |= status.wants_reply;
         if status.epoch == epoch {
-            // A clock that is ahead can be corrected, and its replica then accepts renewals again.
-            // So a time counts only with the writes that were reported with it.
+            // A clock that is ahead can be corrected, and its replica then accepts renewals of deadlines
+            // again. So a time counts only together with the writes that were reported with it.
             if is_newest {
                 peer.time = status.time.min(clock);
             }
@@ -197,7 +206,8 @@ impl Peers {
         }
     }
 
-    /// Completes `own` for each peer that needs it. Unless `is_level_4`, a peer may know only `Message::Status`.
+    /// Sends `own`, with the per-peer fields filled in, to each peer that needs a status. Unless
+    /// `is_level_4`, a peer may understand only `Message::Status`.
     pub fn send_statuses(
         &mut self,
         now: Instant,
@@ -224,14 +234,15 @@ impl Peers {
         }
     }
 
-    /// Call it after `own` or a peer's vector has changed.
+    /// Updates each peer's confirmed vector. Call it after `own` or a peer's vector has changed.
     ///
-    /// A peer in another epoch may exchange writes with a replica that this one does not count. And a former host reports nothing, so its
-    /// writes count as those of each peer that has them. They may bear the position of a host that has joined since.
+    /// Peers in another epoch are skipped, because they may exchange writes with a replica that this one does
+    /// not count. A former host reports nothing, so its writes count as those of each peer that has them.
+    /// Such writes may carry the position of a host that has joined since.
     pub fn confirm(&mut self, own: &VersionVector) {
         for peer in self.all.iter_mut().filter(|peer| peer.epoch == self.epoch) {
-            let is_its_own = |dot: &Dot| dot.node == peer.id || !self.initial.contains(dot.node);
-            if peer.vector.iter().filter(is_its_own).all(|dot| own.contains(dot)) {
+            let is_peers_write = |dot: &Dot| dot.node == peer.id || !self.initial.contains(dot.node);
+            if peer.vector.iter().filter(is_peers_write).all(|dot| own.contains(dot)) {
                 peer.confirmed.clone_from(&peer.vector);
                 peer.confirmed_time = peer.time;
             }
@@ -243,7 +254,8 @@ impl Peers {
         self.iter().map(|peer| peer.confirmed_time).fold(own, Stamp::min)
     }
 
-    /// The writes that every member has, and with which no write that is still to arrive is concurrent (causal stability).
+    /// Returns the causally stable writes: every member has them, and no write that is still to arrive is
+    /// concurrent with them.
     pub fn stable(&self, own: &VersionVector) -> VersionVector {
         let mut stable = own.clone();
         if !canary::on(Canary::TombstoneCollectedEarly) {
@@ -252,8 +264,9 @@ impl Peers {
         stable
     }
 
-    /// The peer that this replica has lagged behind for longest, if that is long enough for a repair. A first state comes only
-    /// from a peer in this epoch, which keeps its tombstones for this replica.
+    /// Chooses the source of a repair: the peer that this replica has lagged behind for longest, if that is
+    /// long enough. A replica without a state uses only a peer in its own epoch, which keeps its tombstones
+    /// for this replica.
     pub fn source(&mut self, now: Instant, delivered: &VersionVector, has_state: bool) -> Option<NodeId> {
         for peer in &mut self.all {
             peer.lag.take_if(|(missing, _)| delivered.covers(missing));

@@ -1,8 +1,10 @@
-//! A replica that has lost its state begins anew like a joiner (`members`), under its old id.
+//! Rebuilds an eventually consistent replica that has lost its state. It starts like a joining replica
+//! (`members`), but under its old id.
 //!
-//! Its peers still count on what it once had. They could collect a tombstone while it copies the deleted value from a third replica, and
-//! they may hold updates whose dots it would use again. So it first has every host forget it. It copies nothing until all have confirmed
-//! that, and writes only once it has all that they had then.
+//! Its peers still rely on the writes that it once had. They could collect a tombstone while it copies the
+//! deleted value from a third replica, and they may hold updates whose dots (replica and counter) it would
+//! use again. So it first asks every other replica to forget its progress. It copies nothing until all have
+//! confirmed that, and writes only once it has all that they had at that moment.
 
 use super::Eventual;
 use crate::{Outbox, Target};
@@ -10,7 +12,7 @@ use quorate_core::base::NodeId;
 use quorate_core::wire::crdt::reset::Reset;
 
 impl Eventual {
-    /// Whether a host may still count on this replica's lost state.
+    /// Whether another replica may still rely on this replica's lost state.
     pub(super) fn is_remembered(&self) -> bool {
         self.is_rebuilding && self.peers.iter().any(|peer| peer.at_reset.is_none())
     }
@@ -25,7 +27,8 @@ impl Eventual {
         }
     }
 
-    /// A request is repeated until it gets an answer, for which the store must have applied all that came from the old replica.
+    /// Handles a reset packet. A request is answered only once the store has applied everything that came
+    /// from the old replica, and is repeated until then.
     pub(super) fn receive_reset(&mut self, from: NodeId, reset: Reset, out: &mut Outbox) {
         match reset {
             Reset::Request(boot) => {

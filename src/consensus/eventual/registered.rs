@@ -1,6 +1,7 @@
-//! The eventual class's entry in the registry, and its answers to the node's questions.
+//! Registers the eventually consistent protocol, and implements the capability traits through which a node
+//! uses it.
 
-// A method that calls its own name reaches the inherent method.
+// Trait methods here call inherent methods of the same name. This lint catches one that would call itself.
 #![deny(unconditional_recursion)]
 
 use super::Eventual;
@@ -64,7 +65,7 @@ impl Registered for Eventual {
             delivery: Delivery::default(),
             peers,
             repair: None,
-            // Only one answer is in flight, where a snapshot has several chunks.
+            // A repair has only one answer in flight, whereas a snapshot transfer has several chunks.
             answer_bytes_max: 4 * settings.snapshot_chunk_bytes,
             request: seed(),
             collection: Collection::default(),

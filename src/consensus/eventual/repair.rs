@@ -1,13 +1,14 @@
-//! [`Repair`]: fetches the writes that a peer has and this replica lacks. One request is open at a time, and the source keeps no state.
+//! [`Repair`]: fetches the writes that a peer (the *source*) has and this eventually consistent replica lacks. One request is open at a time, and the source keeps no state.
 //!
 //! 1. Descend both Merkle trees, a level per request, to the leaves that differ.
 //! 2. Fetch the missing versions in those leaves. The store stages them.
-//! 3. The source has accepted writes meanwhile. Fetch the leaves that have changed since the previous round began, until one request gets
-//!    a whole round. The staged versions then add up to one state of the source, and the store merges them in one entry. So readers
-//!    never see a write without the writes that it depends on.
+//! 3. The source has accepted writes meanwhile. Fetch the leaves that have changed since the previous round
+//!    began, until one request gets a whole round. The staged versions then add up to one state of the
+//!    source, and the store merges them in one entry. So readers never see a write without the writes that it
+//!    depends on.
 //!
-//! The rounds shrink only if a request fetches more than the source writes per round trip. So in step 3 each request allows twice as many
-//! answers as the previous one.
+//! The rounds shrink only if a request fetches more than the source writes per round trip. So in step 3 each
+//! request allows twice as many answers as the previous one.
 
 use super::Eventual;
 use super::former::Late;
@@ -24,10 +25,10 @@ const ATTEMPTS_MAX: u32 = 4;
 
 pub(super) struct Repair {
     source: NodeId,
-    /// Set if the source is a former host.
+    /// The offer that is being fetched, if the source is a replica that has been removed.
     late: Option<Late>,
     step: Step,
-    /// The store must apply this slot, the last answer, before the repair continues.
+    /// The slot of the last logged answer. The store must apply it before the repair continues.
     logged: Slot,
     /// The source's vector when the current round began.
     round_start: Option<VersionVector>,
@@ -38,7 +39,7 @@ pub(super) struct Repair {
     has_staged: bool,
     /// The number of answers that the current request allows.
     window: u64,
-    /// The start of that request's cursor, which is the hash of a key.
+    /// The first bytes of the current request's cursor, which are the hash of a key.
     position: Option<[u8; 8]>,
 }
 
@@ -66,7 +67,7 @@ enum Step {
 
 impl Eventual {
     pub(super) fn begin_repair(&mut self, source: NodeId, late: Option<Late>) {
-        // What is offered and not accepted counts as known, so it is not sent.
+        // Writes that were offered but not accepted count as known, so that the source does not send them.
         let refused = |late: &Late| late.offered.iter().filter(|dot| !late.accepted.contains(*dot)).collect();
         self.repair = Some(Box::new(Repair {
             source,
@@ -101,8 +102,8 @@ impl Eventual {
                 let position = cursor.first_chunk().copied();
                 let is_stuck =
                     std::mem::replace(&mut repair.position, position) == position && position.is_some();
-                // Below feature level 4 the source may send only one answer.
-                // A former host takes no writes, and a relay holds one packet.
+                // Below feature level 4 the source may send only one answer. A removed replica needs no
+                // larger window, because it accepts no writes, and its relay holds only one packet.
                 let may_grow = self.report.is_some() && repair.late.is_none();
                 let grows = (is_stuck || matches!(scope, Scope::Since(_))) && may_grow;
                 repair.window = if grows { ChangeRequest::ANSWERS_MAX.min(2 * repair.window) } else { 1 };

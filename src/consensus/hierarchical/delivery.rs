@@ -1,5 +1,4 @@
-//! [`Delivery`]: hands the overlay's commits from the regional log to the store, on every node alike. It also asks for the digest of every
-//! checkpoint and for the snapshots, so all nodes of all regions have the same ones.
+//! [`Delivery`]: hands the commits of the overlay (the PBFT group among the regions) from the region's Raft log to the store, in the same way on every node. It also requests the digest of every checkpoint and the snapshots, so all nodes of all regions have the same ones.
 
 use super::journal::{Commit, Located};
 use super::{Hierarchical, Job};
@@ -14,7 +13,7 @@ const UNAPPLIED_BYTES_MAX: usize = 32 << 20;
 /// The size of one read of the regional log.
 const FETCH_ENTRIES_MAX: u64 = 1024;
 const FETCH_BYTES_MAX: usize = 1 << 20;
-/// The checkpoints that are remembered. The overlay has fewer that are not stable.
+/// The number of checkpoints that are remembered. The overlay never has that many unstable ones.
 const CHECKPOINTS_MAX: usize = 64;
 
 #[derive(Default)]
@@ -22,7 +21,7 @@ pub(super) struct Delivery {
     /// The store has been given every slot up to this one, as an entry or in a state.
     pub delivered: Slot,
     pub applied: Slot,
-    /// The slots on their way to the store, the lengths of their bodies, and the sum of those.
+    /// The slots on their way to the store, each with the length of its body, and the sum of those lengths.
     unapplied: VecDeque<(Slot, usize)>,
     unapplied_bytes: usize,
     /// Consecutive committed regional entries from disk.
@@ -43,7 +42,7 @@ fn remember<T>(map: &mut SortedMap<Slot, T>, slot: Slot, value: T) {
 }
 
 impl Delivery {
-    /// The store has loaded the state at `slot`.
+    /// Records that the store has loaded the state at `slot`.
     pub fn jump_to(&mut self, slot: Slot, timestamp: Stamp) {
         (self.delivered, self.owes_digest) = (slot, slot != Slot::ZERO);
         self.set_applied(slot);
@@ -60,7 +59,8 @@ impl Delivery {
     pub fn digest(&self, slot: Slot) -> Option<Digest> {
         self.digests.get(&slot).copied()
     }
-    /// `None` for a snapshot that this core has not requested. Other nodes lack that one, so it serves only a restart.
+    /// Returns the timestamp of the snapshot at `slot`, or `None` if this core has not requested that
+    /// snapshot. Other nodes lack such a snapshot, so it serves only for a restart.
     pub fn snapshot_timestamp(&self, slot: Slot) -> Option<Stamp> {
         self.snapshot_timestamps.get(&slot).copied()
     }
@@ -102,7 +102,7 @@ impl Hierarchical {
             self.note_delivered(now, &entry, out);
             let delivery = &mut self.delivery;
             delivery.delivered = slot;
-            // The store may have loaded a state of which this core has not been told yet.
+            // The store may have loaded a state that this core does not know of yet.
             if delivery.applied < slot {
                 delivery.unapplied.push_back((slot, entry.body.len()));
                 delivery.unapplied_bytes += entry.body.len();

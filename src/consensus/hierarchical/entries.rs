@@ -1,8 +1,9 @@
-//! How the overlay's records and commits become entries of the regional log.
+//! Encodes the records and commits of the overlay (the PBFT group among the regions) as entries of a region's
+//! Raft log.
 //!
-//! Each is a *header* entry, preceded by one *chunk* entry for every `BATCH_BYTES_MAX` of its body. So a batch's body is one entry and is
-//! never copied, and a record that a change of leader cuts short has no header and does not count. The lane of an entry's origin tells the
-//! two kinds apart.
+//! Each is a *header* entry, preceded by one *chunk* entry for every `BATCH_BYTES_MAX` of its body. So a
+//! batch's body is one entry and is never copied, and a record that a change of leader cuts short has no
+//! header and does not count. The `lane` field of an entry's origin tells the two kinds apart.
 //!
 //! ```text
 //! header   record kind u8 · chunks u8 · snapshot u8 · place u64 · the record's metadata, as the log stores it
@@ -27,7 +28,7 @@ const KINDS: [RecordKind; 5] =
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Item {
     pub record: Record,
-    /// Of a commit: the state after it is to be saved as a snapshot.
+    /// For a commit, whether the state after it is to be saved as a snapshot.
     pub snapshot: bool,
 }
 
@@ -39,7 +40,8 @@ impl Item {
         Item { record: Record::Entry { group, entry: Entry { body: Body::EMPTY, ..entry } }, snapshot }
     }
 
-    /// The batches to propose to Raft, in order. Raft tells the node `waiting` at once when they are committed.
+    /// Returns the batches to propose to Raft, in order. Raft notifies the node `waiting` at once when they
+    /// are committed.
     pub fn encode(self, waiting: NodeId) -> impl Iterator<Item = Batch> {
         let Stored { kind, place, meta, body, .. } = self.record.store(Ticket::ZERO);
         let chunks = body.len().div_ceil(BATCH_BYTES_MAX);
@@ -64,13 +66,14 @@ impl Item {
 /// An item as it was read from the regional log.
 pub(super) struct Decoded {
     pub item: Item,
-    /// The overlay's log needs it until its floor reaches this slot.
+    /// The overlay slot under which the item is stored. The item is needed until the overlay's log is
+    /// compacted up to this slot.
     pub place: Slot,
-    /// The position of its first entry, which holds the body of a value.
+    /// The regional position of the item's first entry, which holds the body of a value.
     pub position: Slot,
 }
 
-/// Joins consecutive regional entries to items.
+/// Reassembles items from consecutive regional entries.
 #[derive(Default)]
 pub(super) struct Decoder {
     chunks: VecDeque<(Slot, Body)>,
@@ -82,7 +85,8 @@ impl Decoder {
         self.chunks.front().map(|(position, _)| *position)
     }
 
-    /// Takes the next entry. An item whose first chunks have left the log is obsolete, and is skipped.
+    /// Adds the next entry, and returns the item that it completes. An item whose first chunks have been
+    /// compacted is obsolete, and is skipped.
     pub fn take(&mut self, group: GroupId, entry: Entry) -> Option<Decoded> {
         let lane = (entry.kind == EntryKind::Batch).then_some(entry.origin.lane);
         if lane == Some(CHUNK) {

@@ -1,4 +1,5 @@
-//! The overlay's proofs, which outlive a representative.
+//! Keeps the proofs of misbehaviour that the PBFT core among the regions has found, so that they survive a
+//! change of the region's leader.
 
 use super::Hierarchical;
 use crate::bft::{FAULTY_REGION, FaultProof};
@@ -8,9 +9,10 @@ use quorate_core::base::{Body, NodeId, NodeSet};
 use quorate_core::wire::pbft::Accusation;
 
 impl Hierarchical {
-    /// Returns what the host is to store, unless it has a proof against that region.
+    /// Keeps a proof and returns it for the node to store, unless there already is one against that region.
     pub(super) fn keep_proof(&mut self, mut found: FaultProof) -> Option<FaultProof> {
-        // One faulty node can make a correct representative contradict itself, so the signer is not known to be faulty.
+        // One faulty node can make its region's correct leader contradict itself, so the signer is not known
+        // to be faulty.
         if 1 < self.layout.regions[self.layout.region_of(found.accused)?].len() {
             found.kind = FAULTY_REGION;
         }

@@ -1,11 +1,10 @@
-//! [`Journal`]: the overlay's log as the region has committed it. Every node keeps one, so that it can feed its store and take over as
-//! the representative without reading its disk.
+//! [`Journal`]: the log of the overlay (the PBFT group among the regions), as this region's Raft log has committed it. Every node keeps one, so that it can feed its store and take over as the region's leader without reading its disk. A *position* is an index of the regional log, and a *slot* is one of the overlay.
 //!
-//! The regional log is compacted only below the first entry that the overlay still needs. So the part above any node's compaction index is
-//! the overlay's whole log, and a regional snapshot has no content.
+//! The regional log is compacted only below the first entry that the overlay still needs. So the part above
+//! any node's compaction index is the overlay's whole log, and a regional snapshot has no content.
 //!
-//! A node that is more than two snapshots behind the overlay's floor gives up those slots, which bounds its journal. It keeps
-//! more behind a state that it has to fetch (`transfer`).
+//! A node that is more than two snapshots behind the overlay's compaction point gives up those slots, which
+//! bounds its journal. It keeps more slots after a state that it has to fetch (`transfer`).
 
 use super::entries::{Decoded, Decoder, Item};
 use super::options::Options;
@@ -22,16 +21,16 @@ const SNAPSHOTS_MAX: usize = 16;
 /// An entry of the overlay whose body is in the regional log.
 #[derive(Clone)]
 pub(super) struct Located {
-    /// Without its body.
+    /// The entry, without its body.
     pub entry: Entry,
-    /// `None` if the body is empty.
+    /// The regional position that holds the body, or `None` if the body is empty.
     pub body_at: Option<Slot>,
 }
 
 /// The last value that the overlay has written for a slot.
 struct Value {
     located: Located,
-    /// The digest of a read marker.
+    /// The value's digest, if it is a read marker: an entry that only orders reads.
     marker: Option<Digest>,
     is_decided_marker: bool,
 }
@@ -43,23 +42,25 @@ pub(super) struct Commit {
 }
 
 pub(super) struct Journal {
-    /// The last regional entry that it has taken.
+    /// The position of the last regional entry that the journal has processed.
     pub position: Slot,
     decoder: Decoder,
     pub replay: pbft::Replay,
     /// The newest record of a view, and its position.
     view: Option<(Slot, Note)>,
-    /// The first position of the items of each place. This map and the next two are bounded by `compact`.
+    /// For each overlay slot, the first position that holds one of its records. This map and the next two are
+    /// bounded by `compact`.
     places: SortedMap<Slot, Slot>,
     values: SortedMap<Slot, Value>,
-    /// Invariant: all are above the last delivered slot.
+    /// The commits that wait for the store. Invariant: all are above the last delivered slot.
     commits: SortedMap<Slot, Commit>,
     /// The digests of the newest states of which snapshots are due.
     pub snapshots: SortedMap<Slot, Digest>,
     pub has_stable_checkpoint: bool,
-    /// The highest slot that a representative has executed.
+    /// The highest slot that a leader of this region has executed.
     executed: Slot,
-    /// The highest floor that the overlay has written, and how far this node has followed it.
+    /// The highest compaction point that the overlay has written, and the slot up to which this node has
+    /// compacted its journal.
     overlay_compacted: Slot,
     compacted: Slot,
 }
@@ -84,7 +85,7 @@ impl Journal {
         }
     }
 
-    /// Takes the next committed regional entry. The store has all slots up to `delivered`.
+    /// Processes the next committed regional entry. The store has all slots up to `delivered`.
     pub fn take(&mut self, group: GroupId, entry: Entry, delivered: Slot) {
         assert_eq!(entry.slot, self.position.next());
         self.position = entry.slot;
@@ -140,7 +141,8 @@ impl Journal {
         self.places.entry(note.place()).or_insert(position);
     }
 
-    /// Finds the body of a commit: the overlay writes no value after a slot's decided one. `None` if that value has left the log.
+    /// Finds the body of a commit. It is that of the slot's last value, because the overlay writes no value
+    /// after the decided one. Returns `None` if that value has left the log.
     fn locate(&self, entry: Entry) -> Option<Located> {
         if entry.kind == EntryKind::Empty {
             return Some(Located { entry, body_at: None });
@@ -157,7 +159,8 @@ impl Journal {
     pub fn origin_at(&self, slot: Slot) -> Option<NodeId> {
         self.value(slot).map(|value| value.entry.origin.node)
     }
-    /// The origin and the id of the read marker that is decided at a slot. Its commit is an empty entry, and does not tell.
+    /// Returns the origin and the id of the read marker that is decided at a slot. The commit itself is an
+    /// empty entry, which has neither.
     pub fn marker_at(&self, slot: Slot) -> Option<(Origin, u64)> {
         let entry = &self.values.get(&slot).filter(|value| value.is_decided_marker)?.located.entry;
         Some((entry.origin, entry.sequence))
@@ -183,11 +186,11 @@ impl Journal {
     pub fn take_commit(&mut self, slot: Slot) -> Option<Commit> {
         self.commits.remove(&slot)
     }
-    /// The store has received the state at `slot`.
+    /// Drops the commits up to `slot`, because the store has received the state at that slot.
     pub fn skip_to(&mut self, slot: Slot) {
         self.commits = self.commits.split_off(&slot.next());
     }
-    /// The slot up to which the commits after `delivered` are here.
+    /// Returns the last slot up to which the journal has all commits after `delivered`.
     pub fn last_consecutive(&self, delivered: Slot) -> Slot {
         let pairs = self.commits.keys().zip(delivered.0 + 1..);
         Slot(delivered.0 + pairs.take_while(|(slot, expected)| slot.0 == *expected).count() as u64)
@@ -197,9 +200,11 @@ impl Journal {
         delivered < self.executed && !self.commits.contains_key(&delivered.next())
     }
 
-    /// Follows the overlay's floor as far as the own snapshot allows. If it has moved, returns the last regional position that is obsolete.
+    /// Compacts the journal up to the overlay's compaction point, as far as the local snapshot allows. If
+    /// anything was compacted, returns the last regional position that is obsolete.
     ///
-    /// A node that is more than `lag_max` slots behind that floor gives those slots up, except the ones above `needed`.
+    /// A node that is more than `lag_max` slots behind that point gives those slots up, except the ones above
+    /// `needed`.
     pub fn compact(&mut self, snapshot: Slot, lag_max: u64, needed: Option<Slot>) -> Option<Slot> {
         let given_up = Slot(self.overlay_compacted.0.saturating_sub(lag_max));
         let up_to = self.overlay_compacted.min(snapshot.max(given_up.min(needed.unwrap_or(given_up))));

@@ -1,18 +1,22 @@
-//! Hierarchical consensus, after Steward (Amir and others, TDSC 2010): each region runs Raft, and the regions are the members of a PBFT
-//! *overlay*.
+//! Hierarchical consensus, after Steward (Amir and others, TDSC 2010): each region runs Raft, and the regions
+//! are the members of a PBFT *overlay*.
 //!
-//! [`Hierarchical`] is one node's replica of one group. It composes the two existing cores and has no messages of its own. The region's
-//! Raft leader is its *representative*: it runs the overlay core, whose disk is the regional log. A record is durable when the region has
-//! committed it, and no message leaves before that. So a change of leader is, to the other regions, the restart of one PBFT replica.
+//! [`Hierarchical`] is one node's replica of one group. It composes the two existing cores and has no
+//! messages of its own. The region's Raft leader is its *representative*: it runs the overlay core, whose
+//! disk is the regional log. A record is durable when the region has committed it, and no message leaves
+//! before that. So a change of leader is, to the other regions, the restart of one PBFT replica.
 //!
-//! There are two kinds of slots. The node's log holds *positions* of the regional log. The store and its snapshots have the overlay's
-//! slots, which are equal in all regions.
+//! There are two kinds of log indexes. The node's log holds *positions* of the regional log. The store and
+//! its snapshots have the overlay's *slots*, which are equal in all regions.
 //!
 //! - `options`: the regions, and the options of both cores.
 //! - `entries`: how the overlay's records and commits become regional entries.
-//! - `region`: drives the Raft core. `journal`: what the committed regional entries add up to, on every node.
-//! - `overlay`: drives the PBFT core, on the representative. `evidence`: its proofs.
-//! - `delivery`: hands the overlay's commits to the store. `transfer`: fetches a state when the regional log has a gap.
+//! - `region`: drives the Raft core.
+//! - `journal`: the overlay's log, which every node rebuilds from the committed regional entries.
+//! - `overlay`: drives the PBFT core, on the representative.
+//! - `evidence`: the overlay's proofs of misbehaviour.
+//! - `delivery`: hands the overlay's commits to the store.
+//! - `transfer`: fetches a state when the regional log has a gap.
 //! - `era`: how a core with new signing keys continues from the state of the previous one.
 //! - `requests`: the batches and reads of this node, until they are ordered.
 //! - `registered`: the entry in the registry.
@@ -65,26 +69,26 @@ pub struct Hierarchical {
     representative: Option<Box<Representative>>,
     /// The term in which the overlay could not be recovered from the regional log.
     failed_term: Option<Term>,
-    /// At most one against each region.
+    /// Proofs of misbehaviour, at most one against each region.
     proofs: Vec<super::bft::FaultProof>,
     delivery: Delivery,
     requests: Requests,
     transfer: Transfer,
-    /// The newest durable snapshot of the own store.
+    /// The slot and timestamp of the local store's newest durable snapshot.
     snapshot: (Slot, Stamp),
     /// The reads from disk that are under way. Each part of this core has a bounded number.
     jobs: SortedMap<JobId, Job>,
     last_job: JobId,
-    /// Raft's messages wait for this write until it is durable.
+    /// The ticket of a pending log reset. Raft's messages wait until that write is durable.
     reset_ticket: Option<Ticket>,
-    /// The latest values from the host, for a new representative.
+    /// The latest values from the driver, kept for a new representative.
     clock: Stamp,
     linked: Option<NodeSet>,
     log_space: LogSpace,
     is_eligible: bool,
 }
 
-/// What a read from disk is for.
+/// The purpose of a disk read.
 enum Job {
     /// The Raft core's own job.
     Region(JobId),
@@ -92,7 +96,7 @@ enum Job {
     Values(ValueRead),
     /// Bodies for the store.
     Delivery,
-    /// A piece of a snapshot for another node.
+    /// A chunk of a snapshot for another node.
     Upload,
 }
 
@@ -194,7 +198,7 @@ impl Hierarchical {
 
     fn receive(&mut self, now: Instant, from: NodeId, message: Message, out: &mut Outbox) {
         let Some(region) = self.layout.region_of(from).filter(|_| from != self.me) else {
-            // No fault: it may be a member in an era that this replica has not reached.
+            // The sender is not faulty: it may be a member in an era that this replica has not reached.
             return;
         };
         let is_local = region == self.layout.own;
@@ -218,7 +222,7 @@ impl Hierarchical {
             Some(Job::Values(read)) => self.answer_read(read, found),
             Some(Job::Delivery) => self.delivery.set_fetched(found),
             Some(Job::Upload) => self.upload(job, found, out),
-            // It was for an earlier representative.
+            // The read was for an earlier representative.
             None => (),
         }
     }
@@ -262,7 +266,8 @@ impl Hierarchical {
         }
     }
 
-    /// A node that reaches no quorum of regions, or has no state, leaves the leadership to another. Returns whether this one should lead.
+    /// Updates and returns whether this node should lead its region. It should not if it cannot reach a
+    /// quorum of regions, or has no state.
     fn review_eligibility(&mut self) -> bool {
         let quorum = self.options.overlay.quorum(self.layout.regions.len()).strong();
         let reached = self.linked.map(|linked| self.layout.members_among(linked.or(self.layout.local())));

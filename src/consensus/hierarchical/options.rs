@@ -1,4 +1,5 @@
-//! [`Layout`]: the regions of a group. [`Options`]: what its settings mean for the two cores.
+//! [`Layout`] lists the regions of a hierarchical group, and [`Options`] holds the settings of its *overlay*,
+//! the PBFT group whose members are the regions.
 
 use crate::bft::Quorum;
 use crate::pbft;
@@ -8,7 +9,7 @@ use std::time::Duration;
 
 /// The members of a group by region. In the overlay, a region has the id of its lowest node.
 pub(super) struct Layout {
-    /// Disjoint, and none is empty.
+    /// The nodes of each region. The sets are disjoint, and none is empty.
     pub regions: Vec<NodeSet>,
     /// The index of this node's region.
     pub own: usize,
@@ -40,7 +41,7 @@ impl Layout {
     pub fn member(&self, region: usize) -> NodeId {
         NodeId(self.regions[region].0.trailing_zeros() as u8)
     }
-    /// The overlay's ids of the regions that have one of `nodes`.
+    /// Returns the overlay ids of the regions that contain one of `nodes`.
     pub fn members_among(&self, nodes: NodeSet) -> NodeSet {
         let is_among = |region: &usize| !self.regions[*region].and(nodes).is_empty();
         (0..self.regions.len()).filter(is_among).map(|region| self.member(region)).collect()
@@ -74,7 +75,8 @@ impl Options {
             early_pre_prepares: false,
             // A commit must follow the record of its decision in the regional log.
             note_pause: Duration::ZERO,
-            // These three use MACs between nodes or wait for named nodes, but any node may represent a region.
+            // These three features use MACs between nodes or wait for particular nodes, but any node may
+            // represent a region.
             client_macs: false,
             collect_from: usize::MAX,
             defers_votes: false,

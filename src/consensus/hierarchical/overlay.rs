@@ -1,19 +1,22 @@
-//! [`Representative`]: the overlay core on a region's leader, with the regional log as its disk.
+//! [`Representative`]: runs the *overlay* core, which is the region's replica of the PBFT group among the regions. It runs on the region's Raft leader, and uses the regional log as its disk.
 //!
-//! A deposed leader may not know it yet. It can commit nothing more, so all that it still sends rests on records that its successor has.
-//! To the other regions these are late messages from before a restart.
+//! A deposed leader may not know that it was deposed. It can commit nothing more, so all that it still sends
+//! rests on records that its successor has. To the other regions these are late messages from before a
+//! restart.
 //!
-//! Every node replays the committed records as they arrive, in the form that PBFT's recovery uses. A new leader waits until its whole log
-//! is committed, and then recovers the overlay core from a copy of that replay and from its own snapshot. The new leader may lack a state
-//! that its predecessor had fetched. It then keeps the low watermark and all votes above it, and fetches the state as any lagging replica
-//! does (`pbft::recover::takeover`).
+//! Every node replays the committed records as they arrive, in the form that PBFT's recovery uses. A new
+//! leader waits until its whole log is committed, and then recovers the overlay core from a copy of that
+//! replay and from its own snapshot. The new leader may lack a state that its predecessor had fetched. It
+//! then keeps the low watermark and all votes above it, and fetches the state as any lagging replica does
+//! (`pbft::recover::takeover`).
 //!
-//! A message goes to the node that last spoke for the addressed region. A status goes to all its nodes, so new representatives find each
-//! other. A leader whose links reach no quorum of regions hands over to a node that does.
+//! A message for a region goes to the node that last sent a message for that region. A status goes to all
+//! nodes of the region, so new representatives find each other. A leader that is not connected to a quorum of
+//! regions hands over to a node that is.
 //!
-//! In the overlay, a region has the id of its lowest node, and a signature by any of its nodes counts for that id
-//! (`Keyring::with_delegates`). One Byzantine node makes its region faulty anyway, so a shared key would add nothing. A node drops Raft
-//! messages from other regions.
+//! In the overlay, a region has the id of its lowest node, and a signature by any of its nodes counts for
+//! that id (`Keyring::with_delegates`). One Byzantine node makes its region faulty anyway, so a shared key
+//! would add nothing. A node drops Raft messages from other regions.
 
 use super::entries::Item;
 use super::journal::Journal;
@@ -40,23 +43,23 @@ pub(super) struct ValueRead {
     bytes: usize,
 }
 
-/// What the representative remembers of the batches of one origin's lane.
+/// What the representative remembers of the batches of one request stream.
 #[derive(Default)]
 struct Submitted {
-    /// The boot and the sequence number of the newest.
+    /// The incarnation and the sequence number of the newest batch.
     newest: (u64, u64),
-    /// None goes to all regions before then.
+    /// The earliest time at which a batch of this stream may be sent to all regions.
     broadcast_at: Instant,
 }
 
-/// The overlay's view-change timeout, as every node derives it from the regional log. Overload causes elections too, so a timeout that
-/// began anew with each representative would never grow long enough.
+/// The overlay's view-change timeout, which every node derives from the regional log. Overload causes
+/// elections too, so a timeout that was reset for each new representative would never grow long enough.
 pub(super) struct Backoff {
     timeout: ViewTimeout,
     /// The newest view, and whether it has begun.
     view: (View, bool),
     delivered: Slot,
-    /// The end of the regional log at startup. Nothing tells how long the views up to there lasted.
+    /// The end of the regional log at startup. The durations of the views up to there are unknown.
     replayed: Slot,
 }
 
@@ -90,22 +93,22 @@ pub(super) struct Representative {
     pub core: Pbft,
     /// The regional term in which this node leads.
     pub term: Term,
-    /// The core's own outbox. Its tickets count records of the overlay.
+    /// The overlay core's own outbox. Its tickets number the overlay's records.
     out: Outbox,
-    /// Regional entries that Raft has not taken yet, and those that it has not committed. A ticket becomes durable with its entry. The
-    /// overlay's window bounds both.
+    /// Regional entries that Raft has not accepted yet, and those that it has not committed. An overlay
+    /// ticket becomes durable when its entry is committed. The overlay's window bounds both queues.
     unproposed: VecDeque<(Batch, Option<Ticket>)>,
     uncommitted: VecDeque<(Slot, Ticket)>,
     durable: Ticket,
-    /// Invariant: tickets do not fall.
+    /// Messages that wait until their ticket is durable. Invariant: the tickets never decrease.
     held: VecDeque<(Ticket, Send)>,
     /// The newest record of a view, committed or not.
     view: Option<Note>,
-    /// Inputs for the core's next burst.
+    /// Inputs for the core's next turn.
     answers: Vec<Input<Message>>,
     /// The checkpoints whose digest the core waits for.
     wanted_digests: SortedSet<Slot>,
-    /// For each region, the node that last spoke for it.
+    /// For each region, the node that last sent a message for it.
     pub peers: Vec<Option<NodeId>>,
     submitted: SortedMap<(NodeId, u8), Submitted>,
 }
@@ -137,7 +140,8 @@ impl Representative {
         for record in std::mem::take(&mut self.out.records) {
             match &record {
                 Record::Pbft { note: note @ Note::View { .. }, .. } => self.view = Some(note.clone()),
-                // The record of a long-lived view would keep the whole regional log after it, so it is written again.
+                // The record of a long-lived view would prevent compaction of the regional log after it, so
+                // it is written again.
                 &Record::Compaction { group, .. } => {
                     if let Some(note) = self.view.clone() {
                         self.append(Item::of_record(Record::Pbft { group, note }), NodeId::default());
@@ -216,7 +220,7 @@ impl Hierarchical {
         if let Some(linked) = self.linked {
             self.step_overlay(now, Input::Links { linked: self.layout.members_among(linked) });
         }
-        // The status that this causes also tells the other regions who represents this one.
+        // This makes the core send a status, which also tells the other regions who represents this one.
         for region in self.layout.others() {
             self.step_overlay(now, Input::Lost { peer: self.layout.member(region) });
         }
@@ -249,7 +253,7 @@ impl Hierarchical {
         }
     }
 
-    /// Takes a message from a node of another region. Any of its nodes speaks for it.
+    /// Handles a message from a node of another region. Any node of a region may send on its behalf.
     pub(super) fn receive_overlay(
         &mut self,
         now: Instant,
@@ -275,7 +279,8 @@ impl Hierarchical {
         }
     }
 
-    /// Has the overlay order a batch from this region. As a PBFT client does, it asks the primary first, and all members on a retry.
+    /// Submits a batch from this region to the overlay. Like a PBFT client, it sends the batch to the primary
+    /// first, and to all members on a retry.
     pub(super) fn submit(&mut self, now: Instant, batch: Batch) {
         if self.lacks_state() {
             return;
@@ -284,7 +289,7 @@ impl Hierarchical {
         let (me, primary) = (self.layout.member(self.layout.own), representative.core.leader());
         let submitted = representative.submitted.entry((batch.origin.node, batch.origin.lane)).or_default();
         let number = (batch.origin.boot, batch.sequence);
-        // One batch is enough to make the others time the primary.
+        // One batch is enough to start the other regions' view-change timers.
         let is_broadcast = (number <= submitted.newest || primary.is_none()) && submitted.broadcast_at <= now;
         submitted.newest = submitted.newest.max(number);
         if is_broadcast {
@@ -297,7 +302,7 @@ impl Hierarchical {
         }
     }
 
-    /// Ends the overlay's burst. Returns whether the regional log has grown.
+    /// Ends the overlay's turn. Returns whether the regional log has grown.
     pub(super) fn settle_overlay(&mut self, now: Instant, out: &mut Outbox) -> bool {
         let Some(mut representative) = self.representative.take() else { return false };
         let it = &mut *representative;
@@ -326,7 +331,8 @@ impl Hierarchical {
         it.wanted_digests.extend(it.out.digests.drain(..).map(|digest| digest.slot));
     }
 
-    /// Every node digests every checkpoint, so the answer may be older than the question.
+    /// Answers the overlay's digest requests. Every node computes the digest of every checkpoint, so the
+    /// result may exist before it is requested.
     fn answer_digests(&self, it: &mut Representative) {
         it.wanted_digests.retain(|&slot| {
             let known = self.delivery.digest(slot);
@@ -335,7 +341,7 @@ impl Hierarchical {
         });
     }
 
-    /// Passes the core's remaining output to the host.
+    /// Passes the overlay core's remaining output to the node's outbox.
     fn pass_on(&mut self, it: &mut Representative, out: &mut Outbox) {
         for DiskRead { job, fetch, .. } in std::mem::take(&mut it.out.ships) {
             let Fetch::Entries { from, count, bytes } = fetch else {

@@ -1,5 +1,6 @@
-//! Drives the Raft core of this node's region. It writes to the host's outbox, so that its tickets are the host's, and this file then
-//! takes out what is not meant for the host.
+//! Drives the Raft core of this node's region in a hierarchical group. The core writes directly to the node's
+//! outbox, so that its log tickets are the node's. This file then removes and handles the output that is not
+//! meant for the node.
 
 use super::journal::Journal;
 use super::{Hierarchical, Job};
@@ -12,10 +13,11 @@ use std::collections::VecDeque;
 
 type Inputs = VecDeque<Input<raft::Message>>;
 
-/// The content of every regional snapshot. Raft cannot repeat a lost piece that is empty.
+/// The content of every regional snapshot. It has one byte, because Raft cannot resend a lost chunk that is
+/// empty.
 const SNAPSHOT: &[u8] = &[0];
 
-/// The lengths of an outbox's lanes before a call of the Raft core.
+/// The lengths of an outbox's queues before a call of the Raft core.
 #[derive(Clone, Copy)]
 struct Lengths {
     sends: usize,
@@ -51,19 +53,21 @@ impl Hierarchical {
         self.sort_output(now, before, &mut answers, out);
         let must_continue = !answers.is_empty() || position < self.journal.position;
         self.answer_raft(now, answers, out);
-        // Raft reads the next committed entries from disk, or quiesces, only in a settle after it has heard what was applied.
+        // Raft reads the next committed entries from disk, or quiesces, only in a `settle` after it has
+        // learned what was applied.
         if must_continue {
             self.settle_region(now, out);
         }
     }
 
-    /// Lets the regional log drop what the overlay no longer needs.
+    /// Compacts the regional log as far as the overlay (the PBFT group among the regions) no longer needs it.
     pub(super) fn compact(&mut self, now: Instant, out: &mut Outbox) {
         let lag_max = 2 * self.options.overlay.snapshot_every;
         let needed =
             self.transfer.needs_above(self.raft.log().grown()).filter(|_| self.log_space == LogSpace::Enough);
         if let Some(obsolete) = self.journal.compact(self.snapshot.0, lag_max, needed) {
-            // Raft takes a snapshot for a durable copy of its entries, but this one has no content.
+            // Raft treats a snapshot as a durable copy of its entries, but this one has no content. So it may
+            // cover only durable entries.
             let slot = obsolete.min(self.raft.durable());
             self.step_region(now, Input::Snapshotted { slot, bytes: SNAPSHOT.len() as u64 }, out);
         }
@@ -90,7 +94,8 @@ impl Hierarchical {
         self.raft.step(now, input, out);
         if let Some(position) = skips_to {
             self.journal = Journal::new(&self.options, position);
-            // Raft counts the skipped entries as durable at once, but only its record of the new floor makes that true.
+            // Raft counts the skipped entries as durable at once, but that is true only when its compaction
+            // record is durable.
             self.reset_ticket = Some(out.last_ticket());
         }
         self.sort_output(now, before, answers, out);
@@ -122,7 +127,7 @@ impl Hierarchical {
         if before.commits < out.commits.len() {
             let view = self.journal.view();
             for Commit { entry, .. } in out.commits.drain(before.commits..) {
-                // A leader's first entry is empty. Once that is committed, the leader takes requests.
+                // A leader's first entry is empty. Once that is committed, the leader accepts requests.
                 self.requests.must_resend |= entry.kind == EntryKind::Empty;
                 self.journal.take(self.group, entry, self.delivery.delivered);
             }
@@ -149,7 +154,7 @@ impl Hierarchical {
         }
     }
 
-    /// The regional snapshot at the log's floor, if that is the one that is wanted.
+    /// Returns the regional snapshot at the log's compaction point, unless another snapshot is wanted.
     fn chunk(&self, wanted: Option<Slot>) -> Fetched {
         let Mark { slot, term, stamp } = self.raft.log().compacted();
         if wanted.is_some_and(|wanted| wanted != slot) {

@@ -1,4 +1,6 @@
-//! The entry of hierarchical consensus in the registry, and its answers to the node's questions.
+//! Registers hierarchical consensus, and implements the capability traits through which a node uses it. The
+//! *overlay* is the PBFT group among the regions, and a *representative* is a region's Raft leader, which
+//! runs it.
 
 use super::Hierarchical;
 use super::delivery::Delivery;
@@ -24,14 +26,14 @@ use quorate_core::wire::{Batch, Entry, Message, Record};
 /// The regional log, as far as it has been read. The overlay's records are decoded later, when Raft commits them again.
 pub struct Replay {
     raft: raft::Replay,
-    /// The newest floor, which stands for the regional snapshot.
+    /// The newest compaction point, which stands for the regional snapshot.
     compacted: Mark,
 }
 
 impl Registered for Hierarchical {
     const NAME: &'static str = "hierarchical";
     const TITLE: &'static str = "hierarchical consensus";
-    /// No one node leads the group, so every node takes batches and reads, and its core passes them on.
+    /// No single node leads the group, so every node accepts batches and reads, and its core passes them on.
     const CAPABILITIES: Capabilities = Capabilities {
         fault_model: FaultModel::Byzantine,
         submission: Submission::Local,
@@ -91,7 +93,8 @@ impl Registered for Hierarchical {
             transfer: Default::default(),
             snapshot: (snapshot.slot, snapshot.stamp),
             jobs: Default::default(),
-            // A read that the core of the previous era has asked for may still be answered.
+            // Job ids differ between eras, because a disk read of the previous era's core may still be
+            // answered.
             last_job: JobId(membership.epoch << 32),
             reset_ticket: None,
             clock: Stamp::ZERO,
@@ -132,7 +135,7 @@ impl ext::Status for Hierarchical {
             && self.transfer.retry_at.is_none()
             && self.reset_ticket.is_none()
     }
-    /// On a representative: the representatives of the other regions.
+    /// On a representative, returns the progress of the other regions' representatives.
     fn followers(&self) -> Vec<ReplicationStatus> {
         let Some(representative) = &self.representative else { return Vec::new() };
         let of_node = |standing: ReplicationStatus| {

@@ -1,7 +1,7 @@
-//! [`Requests`]: the batches that this node has taken, until they are ordered. The node sends them to its region's leader, and repeats
-//! them after a change of leader or view and after a timeout.
+//! [`Requests`]: the batches that this node has accepted for a hierarchical group, until they are ordered. The node sends them to its region's leader, and repeats them after a change of leader or view and after a timeout.
 //!
-//! A read is an empty *marker* that is ordered like a write. A read index from the region alone would be stale while the region is cut off.
+//! A read is an empty *marker* batch that is ordered like a write. A read index from the region alone would
+//! be stale while the region is cut off.
 
 use super::Hierarchical;
 use crate::bft::{report_bad_request, signed_batch};
@@ -20,12 +20,12 @@ const BYTES_MAX: usize = 64 << 20;
 /// The time between retries doubles this often, so that retries do not add to an overload.
 const DOUBLINGS_MAX: u32 = 2;
 
-/// A node and one of its lanes.
+/// A node and one of its request streams (`Origin::lane`).
 type SessionKey = (NodeId, u8);
 
-/// The waiting batches of one lane.
+/// The waiting batches of one request stream.
 struct Queue {
-    /// Invariant: not empty, of one boot, and by rising sequence number.
+    /// Invariant: not empty, all of one incarnation, and in ascending order of sequence number.
     batches: VecDeque<Batch>,
     retry_at: Instant,
     retries: u32,
@@ -34,13 +34,14 @@ struct Queue {
 pub(super) struct Requests {
     retry_after: Duration,
     queues: SortedMap<SessionKey, Queue>,
-    /// The boot and the sequence number of each lane's last batch that took effect, as in the store's session table.
+    /// The incarnation and the sequence number of each stream's last batch that took effect, as in the
+    /// store's session table.
     sessions: SortedMap<SessionKey, (u64, u64)>,
-    /// The batches that have arrived in this burst.
+    /// The batches that have arrived in this turn.
     fresh: Vec<Batch>,
-    /// The regional leader at the end of the last burst.
+    /// The regional leader at the end of the last turn.
     leader: Option<NodeId>,
-    /// All batches are sent again at the end of this burst.
+    /// Whether to send all batches again at the end of this turn.
     pub must_resend: bool,
 }
 
@@ -58,7 +59,7 @@ impl Requests {
     pub fn sessions(&self) -> impl Iterator<Item = (Origin, u64)> {
         self.sessions.iter().map(|(&(node, lane), &(boot, last))| (Origin { node, lane, boot }, last))
     }
-    /// The batches of `origin` up to `last` have taken effect or never will.
+    /// Records that the batches of `origin` up to `last` have taken effect or never will.
     pub fn recall(&mut self, now: Instant, origin: Origin, last: u64) {
         self.sessions.insert((origin.node, origin.lane), (origin.boot, last));
         self.remove_through(now, origin, last);
@@ -72,7 +73,7 @@ impl Requests {
         if is_settled || is_stale {
             return Err(RefusalKind::Void);
         }
-        // The origin has given up the batches below its floor, and those of its earlier boots.
+        // The origin has abandoned the batches below `min_pending`, and those of its earlier incarnations.
         let stays = |other: &Batch| {
             other.origin.lane != lane
                 || (other.origin.boot == boot
@@ -114,7 +115,7 @@ impl Requests {
         }
     }
 
-    /// The batches to send now, each lane's in order.
+    /// Returns the batches to send now, in order within each stream.
     fn take_due(&mut self, now: Instant, leader: Option<NodeId>) -> Vec<Batch> {
         let has_changed = std::mem::replace(&mut self.leader, leader) != leader;
         let must_resend = std::mem::take(&mut self.must_resend) || has_changed;
@@ -135,7 +136,8 @@ impl Hierarchical {
     pub(super) fn propose(&mut self, now: Instant, batch: Batch, clock: Stamp, out: &mut Outbox) {
         self.clock = self.clock.max(clock);
         if batch == Batch::default() {
-            // Every node asks for a timestamp when a key is due to expire. The request of the primary's representative is enough.
+            // Every node asks for a timestamp when a key is due to expire. Only the leader of the primary
+            // region needs to act on it.
             return self.step_overlay(now, Input::Propose { batch, clock });
         }
         self.step_overlay(now, Input::Clock { clock: self.clock });
@@ -154,7 +156,7 @@ impl Hierarchical {
         }
     }
 
-    /// A marker stands for the earlier ones too.
+    /// Queues a marker for the reads `id`. It also serves all earlier reads.
     pub(super) fn read(&mut self, now: Instant, id: u64, out: &mut Outbox) {
         let mut marker =
             Batch { origin: self.marker_origin(), sequence: id, min_pending: id, ..Batch::default() };
@@ -172,7 +174,7 @@ impl Hierarchical {
         Origin { node: self.me, lane: READ_LANE, boot: self.boot }
     }
 
-    /// The next entry goes to the store.
+    /// Updates the waiting batches and reads when an entry is passed to the store.
     pub(super) fn note_delivered(&mut self, now: Instant, entry: &Entry, out: &mut Outbox) {
         if entry.kind == EntryKind::Batch {
             self.requests.note_ordered(now, entry);

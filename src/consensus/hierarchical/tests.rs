@@ -1,4 +1,5 @@
-//! The core of a later era. `src/sim/full/directed/regions` tests whole clusters.
+//! Tests of a hierarchical core that starts in a later era, after signing keys have changed.
+//! `src/sim/full/directed/regions` tests whole clusters.
 
 use super::*;
 use crate::bft::Quorum;
@@ -19,7 +20,8 @@ fn key(node: u8, generation: u8) -> SigningKey {
     SigningKey::from_entropy([node + 16 * generation; 32])
 }
 
-/// Node 1, alone in its region, once it represents that region in the era in which node 3 has its second key.
+/// Returns the core of node 1, which is alone in its region and leads it, in the era in which node 3 has its
+/// second key.
 fn representative(out: &mut Outbox) -> Hierarchical {
     let member = |id| Member { signing_key: key(id, (id == 3).into()).public(), ..Member::bare(NodeId(id)) };
     let membership = Membership { epoch: 1, members: (1..=5).map(member).collect(), ..Membership::default() };

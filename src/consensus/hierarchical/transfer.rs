@@ -1,8 +1,9 @@
-//! [`Transfer`]: state transfer between any two nodes of the group.
+//! [`Transfer`]: state transfer between any two nodes of a hierarchical group.
 //!
-//! The regional log has a gap for a node that was far behind, and for the followers of a representative that has fetched a state from
-//! another region. Such a node fetches a snapshot, from its own region if it can. It verifies the snapshot against the digest that its
-//! region has committed, so the source may be Byzantine. Every node answers requests, also those of another region's overlay core.
+//! The regional log has a gap for a node that was far behind, and for the followers of a regional leader that
+//! has fetched a state from another region. Such a node fetches a snapshot, from its own region if it can. It
+//! verifies the snapshot against the digest that its region has committed, so the source may be Byzantine.
+//! Every node answers requests, including those of another region's overlay (PBFT) core.
 
 use super::{Hierarchical, Job};
 use crate::bft::trail::STATES_MAX;
@@ -15,16 +16,18 @@ use quorate_core::wire::pbft::Message;
 pub(super) struct Transfer {
     download: Download<Message>,
     uploads: Uploads,
-    /// Running while this node needs a state.
+    /// The time of the next retry. It is set while this node needs a state.
     pub retry_at: Option<Instant>,
-    /// The size of the newest snapshot that was written or installed since the start.
+    /// The size of the newest snapshot that was written or installed since the node started.
     pub state_bytes: u64,
-    /// The state that was requested last, and `Tail::grown` of the regional log at that time.
+    /// The slot of the state that was requested last, and the value of the regional log's `grown` at that
+    /// time.
     requested: Option<(Slot, u64)>,
 }
 
 impl Transfer {
-    /// The slot above which the journal must stay, so that the node can continue from the state that it fetches (`bft::trail`).
+    /// Returns the slot above which the journal must be kept, so that the node can continue from the state
+    /// that it fetches (`bft::trail`).
     pub fn needs_above(&mut self, grown: u64) -> Option<Slot> {
         if let Some(Vote { slot, .. }) = self.download.target()
             && self.requested.is_none_or(|(last, _)| last != slot)
@@ -35,7 +38,7 @@ impl Transfer {
         ((grown - since) / STATES_MAX < self.state_bytes).then_some(slot)
     }
 
-    /// The state at `slot` has been installed.
+    /// Records that the state at `slot` has been installed.
     pub fn finish(&mut self, slot: Slot) {
         if self.download.target().is_some_and(|target| target.slot <= slot) {
             self.download.finish();
@@ -51,7 +54,7 @@ impl Hierarchical {
         }
     }
 
-    /// Sends a piece that has come from disk.
+    /// Sends a chunk that has been read from disk.
     pub(super) fn upload(&mut self, job: JobId, found: Fetched, out: &mut Outbox) {
         if let Some((from, next)) = self.transfer.uploads.send::<Message>(job, found, self.snapshot.0, out) {
             self.read_chunk(from, next, out);
@@ -86,7 +89,8 @@ impl Hierarchical {
         }
     }
 
-    /// Takes the host's answer to a piece. The host assembles one state at a time, and the overlay's comes first.
+    /// Handles the snapshot manager's answer to a chunk. It assembles one state at a time, and the overlay's
+    /// transfer has priority.
     pub(super) fn continue_transfer(&mut self, now: Instant, input: Input<Message>, out: &mut Outbox) {
         match input {
             input if self.is_overlay_transferring() => self.step_overlay(now, input),
@@ -125,7 +129,8 @@ impl Hierarchical {
         self.overlay().is_some_and(|core| core.is_transferring())
     }
 
-    /// The snapshots above the store's state, with every node that may have them: the own region first, and then the newest first.
+    /// Lists the snapshots above the store's state, with every node that may have them: this node's region
+    /// first, and within that the newest first.
     fn offers(&self) -> Vec<Offer> {
         let reachable = self.linked.unwrap_or(NodeSet(u64::MAX)).without(NodeSet::from_iter([self.me]));
         let all = self.layout.regions.iter().fold(NodeSet::default(), |all, nodes| all.or(*nodes));

@@ -24,7 +24,8 @@ pub(super) struct Agreement {
 struct Round {
     estimates: Senders,
     sent_estimates: [bool; 2],
-    /// `bin_values` in the paper: the values that `2f + 1` members have sent, in the order in which they got there.
+    /// `bin_values` in the paper: the values that `2f + 1` members have sent, in the order in which they
+    /// reached that count.
     accepted: Vec<bool>,
     has_sent_accepted: bool,
     accepted_votes: SetVotes,
@@ -61,7 +62,7 @@ impl Agreement {
         })
     }
 
-    /// Only the first input counts.
+    /// Sets this member's input. Only the first call has an effect.
     pub fn input(&mut self, setup: &Setup, value: bool, out: &mut Output) {
         if self.current.is_none() {
             self.current = Some((0, value));
@@ -111,7 +112,8 @@ impl Agreement {
 
     fn advance(&mut self, setup: &Setup, out: &mut Output) {
         while let Some((number, estimate)) = self.current.filter(|_| !self.has_halted(setup)) {
-            // After its decision, a member begins a round only when another one has. Usually all have decided and none does.
+            // After its decision, a member begins a round only when another member has. Usually all have
+            // decided, and none begins one.
             if self.decision.is_some() && !self.rounds.contains_key(&number) {
                 return;
             }
@@ -187,7 +189,7 @@ impl Round {
 }
 
 impl Senders {
-    /// Returns how many have sent the value.
+    /// Records a sender, and returns how many members have sent the value.
     fn add(&mut self, from: NodeId, value: bool) -> usize {
         self.0[usize::from(value)].insert(from);
         self.count(value)

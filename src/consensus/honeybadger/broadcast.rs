@@ -34,7 +34,7 @@ impl Broadcast {
         Broadcast { proposer, echoed: None, is_ready: false, echoes, readies, delivered: None }
     }
 
-    /// Once it is delivered, the value, or `None` for an invalid encoding.
+    /// After delivery, returns the value, or an inner `None` for an invalid encoding.
     pub fn delivered(&self) -> Option<&Option<Bytes>> {
         self.delivered.as_ref()
     }

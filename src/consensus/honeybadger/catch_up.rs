@@ -1,7 +1,8 @@
 //! [`CatchUp`]: a lagging replica fetches decided entries from the logs of its peers.
 //!
-//! One peer, the source, sends the entries, and the others send their digests. The replica appends an entry when `f + 1` peers agree on
-//! it. Each round has another source and a time limit, so a faulty one can waste only its own turns.
+//! One peer, the source, sends the entries, and the others send their digests. The replica appends an entry
+//! when `f + 1` peers agree on it. Each round has another source and a time limit, so a faulty source can
+//! waste only its own rounds.
 
 use super::ledger::READ_ENTRIES_MAX;
 use super::{HoneyBadger, Setup};
@@ -16,7 +17,8 @@ use std::time::Duration;
 const ROUND_ENTRIES_MAX: u64 = 4096;
 /// An answer ends with the message that brings it to this many bytes of bodies.
 const ROUND_BYTES: usize = 8 << 20;
-/// Each appended entry restarts the retransmission timer. Without this limit, a faulty source could stay by sending one entry at a time.
+/// The time limit of a round. Each appended entry restarts the retransmission timer, so without this limit a
+/// faulty source could prolong its round by sending one entry at a time.
 const ROUND_TIME_MAX: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -35,7 +37,8 @@ struct Round {
     last: Option<Slot>,
     /// The bytes of the bodies that each peer has sent.
     bytes: SortedMap<NodeId, usize>,
-    /// By slot and sender. On a slow network they come from the source of an earlier round.
+    /// The received entries, by slot and sender. On a slow network they may come from the source of an
+    /// earlier round.
     entries: SortedMap<(Slot, NodeId), Entry>,
     digests: SortedMap<Slot, SortedMap<NodeId, Digest>>,
     /// Whether `f + 1` peers have contradicted the source.
@@ -63,7 +66,7 @@ fn digest(entry: &Entry) -> Digest {
 }
 
 impl Round {
-    /// Returns whether the slot belongs to this round.
+    /// Records a peer's digest for a slot. Returns whether the slot belongs to this round.
     fn claim(&mut self, peer: NodeId, slot: Slot, digest: Digest) -> bool {
         let is_within = (self.first.0..self.first.0 + ROUND_ENTRIES_MAX).contains(&slot.0);
         if is_within {
@@ -118,7 +121,8 @@ impl CatchUp {
 }
 
 impl HoneyBadger {
-    /// A replica that is only a little slower finishes its epochs by itself. It waits for the timer unless it has missed messages.
+    /// Begins a round at once if this replica has missed messages. One that is only a little slower finishes
+    /// its epochs by itself, and waits for the timer.
     pub(super) fn catch_up_if_far_behind(&mut self, now: Instant, out: &mut Outbox) {
         let is_over =
             |round: &mut Round| round.is_refuted || round.last.is_some_and(|last| last <= self.ledger.last);
@@ -159,7 +163,7 @@ impl HoneyBadger {
         });
     }
 
-    /// A new request replaces the peer's earlier one.
+    /// Handles a peer's `Fetch`. A new request replaces the peer's earlier one.
     pub(super) fn on_fetch(&mut self, peer: NodeId, next: Slot, wants_bodies: bool, out: &mut Outbox) {
         if !(Slot(1)..=self.ledger.durable_slot()).contains(&next) {
             return;
@@ -180,7 +184,7 @@ impl HoneyBadger {
         self.catch_up.answers.insert(peer, Answer { job, ..answer });
     }
 
-    /// Sends what the log has returned, and reads on.
+    /// Sends the entries that a disk read has returned, and starts the next read.
     pub(super) fn serve(&mut self, job: JobId, found: Fetched, out: &mut Outbox) {
         let peer = self.catch_up.answers.iter().find(|(_, it)| it.job == job).map(|(peer, _)| *peer);
         let Some((peer, mut answer)) =

@@ -1,28 +1,30 @@
-//! [`Checkpointer`]: the part of a replica that follows the committed entries. It certifies checkpoints, decides when the log is
-//! compacted, brings a lagging replica up by state transfer, and changes the membership.
+//! [`Checkpointer`]: the part of a HoneyBadgerBFT replica that follows the committed entries. It certifies checkpoints, decides when the log is compacted, brings a lagging replica up to date by state transfer, and changes the membership.
 //!
 //! | module | role |
 //! |---|---|
 //! | `message` | the messages and records, and their encoding |
 //! | `stable` | collects signatures on checkpoints |
 //! | `transfer` | exchanges positions with peers, and downloads a certified state |
-//! | `members` | judges the operator's requests, and enters the next membership |
+//! | `members` | validates the operator's requests, and enters the next membership |
 //! | `retention` | keeps entries for lagging peers |
 //! | `recovery` | restores all of this from the log |
 //!
-//! A checkpoint lies at the end of an epoch, and the entries alone determine which. The term of its last entry names that epoch, so a
-//! snapshot tells a replica where to resume. The core passes every decided entry to [`Checkpointer::commit`], and reacts to [`Event`]s.
-//! Timers only repeat requests, and none runs while the replica is up to date.
+//! An *epoch* is one run of the protocol. A checkpoint lies at the end of an epoch, and the entries alone
+//! determine which. The term of its last entry names that epoch, so a snapshot tells a replica where to
+//! resume. The core passes every decided entry to [`Checkpointer::commit`], and reacts to [`Event`]s. Timers
+//! only repeat requests, and none runs while the replica is up to date.
 //!
-//! A checkpoint is stable when `f + 1` members have signed its epoch, slot and digest. A replica compacts its log up to a stable snapshot
-//! of its own, so it can always serve either the entries or the snapshot with its proof. Before it compacts, it logs the steps of its
-//! unretired epochs again above the new floor.
+//! A checkpoint is stable when `f + 1` members have signed its epoch, slot and digest. A replica compacts its
+//! log up to a stable snapshot of its own, so it can always serve either the entries or the snapshot with its
+//! proof. Before it compacts, it logs the steps of the epochs that it still takes part in again, above the
+//! new compaction point.
 //!
-//! A reconfiguration request ends its epoch and its membership. The later epochs of that membership are void, and their batches are
-//! proposed again. The next membership begins when a quorum of the old one has signed its epoch certificate, and it uses the threshold keys
-//! that the operator dealt with the request. A member signs only once its snapshot at the boundary is durable, so the state that new
-//! members start from survives a crash of all nodes. The store gets the boundary entry with the term just below the next membership's first
-//! epoch, because a new member must derive that snapshot's term from the certificate alone.
+//! A reconfiguration request ends its epoch and its membership. The later epochs of that membership are void,
+//! and their batches are proposed again. The next membership begins when a quorum of the old one has signed
+//! its epoch certificate, and it uses the threshold keys that the operator dealt with the request. A member
+//! signs only once its snapshot at the boundary is durable, so the state that new members start from survives
+//! a crash of all nodes. The store gets the boundary entry with the term just below the next membership's
+//! first epoch, because a new member must derive that snapshot's term from the certificate alone.
 
 mod members;
 mod message;
@@ -58,7 +60,7 @@ const CHECKPOINT_EVERY: u64 = 512;
 pub(super) struct Position {
     /// The last committed slot.
     pub slot: Slot,
-    /// The timestamp of its entry.
+    /// The timestamp of the entry at `slot`.
     pub stamp: Stamp,
     /// The epoch that the next entry belongs to.
     pub next_epoch: u64,
@@ -72,7 +74,8 @@ pub(super) enum Event {
     /// The membership has changed, or the committed entries have reached a later one. The core can take part in epochs again if
     /// `position.next_epoch` belongs to the current membership.
     Reconfigured { position: Position },
-    /// A certified snapshot at `slot` is durable. The core logs again what it needs above it, and calls [`Checkpointer::log_compaction`].
+    /// A certified snapshot at `slot` is durable. The core writes the records that it still needs again above
+    /// that slot, and then calls [`Checkpointer::log_compaction`].
     Compact { slot: Slot, next_epoch: u64 },
 }
 
@@ -88,17 +91,17 @@ pub(super) struct Checkpointer {
     epoch_end: Slot,
     /// The bytes of the entries since the last slot at which a snapshot was due.
     bytes: u64,
-    /// A marker since then has asked for one.
+    /// Whether a marker entry has requested a snapshot since that slot.
     is_snapshot_due: bool,
     checkpoints: Checkpoints,
     members: Reconfiguration,
     transfer: Transfer,
     retention: retention::Retention,
-    /// The core empties it in every `settle`.
+    /// The events for the core, which takes them all in every `settle`.
     events: VecDeque<Event>,
 }
 
-/// The intervals are equal on all replicas.
+/// The checkpoint settings. The intervals are equal on all replicas.
 #[derive(Clone, Copy)]
 struct Options {
     checkpoint_every: u64,
@@ -137,7 +140,7 @@ impl Checkpointer {
     pub fn position(&self) -> Position {
         self.position
     }
-    /// The snapshot that this replica offers. It needs no record up to that slot.
+    /// Returns the slot of the snapshot that this replica offers. It needs no record up to that slot.
     pub fn compacted(&self) -> Slot {
         self.checkpoints.compacted
     }
@@ -189,7 +192,7 @@ impl Checkpointer {
         }
     }
 
-    /// Takes the body of a `Checkpointing` message, from any node or native client.
+    /// Handles the body of a `Checkpointing` message, from any node or native client.
     pub fn receive(&mut self, now: Instant, from: NodeId, body: &Body, out: &mut Outbox) {
         let is_peer = from != self.me && self.is_member() && self.members.nodes.contains(from);
         match Message::decode(body.bytes()) {
@@ -207,7 +210,7 @@ impl Checkpointer {
         }
     }
 
-    /// Takes any input of the core, and ignores those that do not concern it.
+    /// Handles any input of the core, and ignores those that do not concern checkpoints.
     pub fn input<M>(&mut self, now: Instant, input: Input<M>, out: &mut Outbox) {
         match input {
             Input::Digested { slot, digest } => self.digested(slot, digest, out),
@@ -225,10 +228,10 @@ impl Checkpointer {
         }
     }
 
-    /// Ends a burst of inputs. The core then takes all events.
+    /// Ends the turn. The core then takes all events.
     pub fn settle(&mut self, now: Instant, out: &mut Outbox) {
         self.digest_restored(out);
-        self.succeed(out);
+        self.advance_reconfiguration(out);
         self.answer(now, out);
         self.catch_up(now, out);
         self.forget_silent_peers(now);
@@ -238,7 +241,7 @@ impl Checkpointer {
         }
     }
 
-    /// Raises the floor to the slot of the last [`Event::Compact`].
+    /// Advances the compaction point to the slot of the last [`Event::Compact`].
     pub fn log_compaction(&mut self, out: &mut Outbox) {
         let Some((slot, term)) = self.checkpoints.advance_compaction() else { return };
         let certificates = self.certificates().cloned().map(Note::Certificate);
@@ -252,7 +255,7 @@ impl Checkpointer {
         self.compact(out);
     }
 
-    /// The record stays until the next `log_compaction`, which repeats it.
+    /// Logs a note. Its record stays until the next `log_compaction`, which writes it again.
     fn log(&self, note: &Note, out: &mut Outbox) {
         out.append(note.record(self.group, self.compacted().next()));
     }

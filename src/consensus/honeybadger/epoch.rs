@@ -1,6 +1,7 @@
-//! [`Epoch`]: a common subset of encrypted proposals (figure 1 of the paper).
+//! [`Epoch`]: one run of HoneyBadgerBFT, which agrees on a common subset of encrypted proposals (figure 1 of the paper).
 //!
-//! No correct member releases a decryption share before the subset is fixed, so nobody can exclude a proposal for its content.
+//! No correct member releases a decryption share before the subset is fixed, so nobody can exclude a proposal
+//! for its content.
 
 use super::job::{Job, Outcome, Own};
 use super::subset::Subset;
@@ -81,7 +82,7 @@ impl Epoch {
         broadcast::send(setup, &[PLAIN, value].concat(), out);
     }
 
-    /// Takes a message from an authenticated sender.
+    /// Handles a message from an authenticated sender.
     pub fn receive(&mut self, setup: &Setup, from: NodeId, message: Message, out: &mut Output) {
         let proposer = message.proposer;
         if !setup.members.contains(from) || !setup.members.contains(proposer) {
@@ -94,9 +95,9 @@ impl Epoch {
             }
             return self.combine(setup, proposer, out);
         }
-        let is_watched = canary::on(Canary::DecryptEarly) && self.subset.delivered(proposer).is_none();
+        let decrypts_early = canary::on(Canary::DecryptEarly) && self.subset.delivered(proposer).is_none();
         self.subset.receive(setup, from, message, out);
-        if is_watched
+        if decrypts_early
             && let Some(Some(bytes)) = self.subset.delivered(proposer)
             && let Some(ciphertext) = Ciphertext::verify(&self.label(proposer), bytes)
         {
@@ -128,7 +129,7 @@ impl Epoch {
         self.jobs.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Takes the result of a job.
+    /// Handles the result of a job.
     pub(super) fn complete(&mut self, setup: &Setup, outcome: Outcome, out: &mut Output) {
         match outcome {
             Outcome::Encrypted(values, own) => {

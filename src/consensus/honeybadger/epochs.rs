@@ -1,18 +1,23 @@
-//! The epochs that a replica takes part in: it proposes, logs each binding step before it sends it, and retires epochs that nobody needs.
+//! Runs the HoneyBadgerBFT epochs that a replica takes part in: it proposes, logs its steps, and retires
+//! epochs that nobody needs.
 //!
-//! After a restart an epoch begins anew with the logged steps as its first input. A step whose key is taken is never sent again in
-//! another form, so a replica that has forgotten what it received is slow, but does not equivocate.
+//! A *step* is one message within an epoch. A step is *binding* if the replica could not reproduce it after a
+//! restart, and it is then logged before it is sent. After a restart an epoch begins again with the logged
+//! steps as its first input. The replica never sends a second, different step under the same `StepKey`, so a
+//! replica that has forgotten what it received is slow, but does not equivocate.
 //!
-//! The shards of the own proposal follow from the logged plaintext, because the encryption's randomness is derived from the replica's
-//! secret share, the label and the plaintext.
+//! The shards of the replica's own proposal follow from the logged plaintext, because the encryption's
+//! randomness is derived from the replica's secret share, the label and the plaintext.
 //!
-//! A replica proposes in every epoch that another member has begun. If a batch waits, it begins an epoch itself in three cases: no epoch is
-//! open, the previous epoch's subset is fixed, or the waiting batches fill half a proposal. An epoch's cryptography costs the same for any
-//! size, so this rule keeps proposals large under load.
+//! A replica proposes in every epoch that another member has begun. If a batch waits, it begins an epoch
+//! itself in three cases: no epoch is open, the previous epoch's subset is fixed, or the waiting batches fill
+//! half a proposal. An epoch's cryptography costs the same for any size, so this rule keeps proposals large
+//! under load.
 //!
-//! A replica that has finished an epoch keeps taking part, because it may be the only correct one that has. It *retires* the epoch when
-//! `f + 1` correct replicas are certain to have logged the result. That holds when `2f + 1` replicas report it in their `Status`, and for
-//! every epoch that lies a whole window behind the last finished one.
+//! A replica that has finished an epoch keeps taking part, because it may be the only correct one that has.
+//! It *retires* the epoch when `f + 1` correct replicas are certain to have logged the result. That holds
+//! when `2f + 1` replicas report it in their `Status`, and for every epoch that lies a whole window behind
+//! the last finished one.
 
 use super::evidence::ShareReport;
 use super::job::EpochJob;
@@ -36,7 +41,7 @@ const RESEND_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 pub(super) struct Epochs {
-    /// From `retired` to the end of the window.
+    /// The epochs from `retired` to the end of the window.
     all: SortedMap<u64, Instance>,
     /// At least `f + 1` correct replicas have logged the result of each epoch below this one.
     pub retired: u64,
@@ -55,7 +60,7 @@ struct Instance {
     /// `None` until the epoch is opened.
     epoch: Option<Epoch>,
     proposal: Option<Body>,
-    /// By key and receiver, where `None` stands for all.
+    /// The steps that were sent, by key and receiver. The receiver `None` stands for all members.
     steps: SortedMap<(StepKey, Option<NodeId>), Step>,
     resent_at: SortedMap<NodeId, Instant>,
 }
@@ -91,13 +96,13 @@ impl Epochs {
     pub fn has_proposed(&self, number: u64) -> bool {
         self.all.get(&number).is_some_and(|instance| instance.proposal.is_some())
     }
-    /// The own proposals from epoch `first` on.
+    /// Returns this replica's proposals from epoch `first` on.
     pub fn proposals_from(&self, first: u64) -> impl Iterator<Item = Proposal> {
         self.all
             .range(first..)
             .filter_map(|(_, open)| Proposal::decode(open.proposal.as_ref()?.bytes().clone()))
     }
-    /// An epoch that is under way advances the time anyway.
+    /// Requests an epoch that advances the log's time, unless one is under way, which advances it anyway.
     pub fn want_timestamp(&mut self, next: u64) {
         self.wants_timestamp |= self.begun < next;
     }
@@ -201,7 +206,8 @@ impl HoneyBadger {
         true
     }
 
-    /// An epoch's cryptography costs the same for any size, so epochs overlap fully only when their proposals are large.
+    /// Whether to begin an epoch that no other member has begun. An epoch's cryptography costs the same for
+    /// any size, so epochs overlap fully only when their proposals are large.
     fn should_begin(&self, number: u64) -> bool {
         let next = self.ledger.next_epoch;
         if next + PIPELINE <= number {
@@ -285,14 +291,15 @@ impl HoneyBadger {
         }
         self.epochs.remember(number, to, message, payload.clone());
         self.peers.has_progressed |= number == self.ledger.next_epoch;
-        // A sole member runs many epochs in one burst. Their steps would fill the shard's queue, which holds up its other groups.
+        // A group's only member runs many epochs in one turn. Their steps would fill the shard's queue and
+        // delay its other groups.
         if !self.others().is_empty() {
             send_durably(to.map_or(Target::Others, Target::One), number, payload, out);
         }
         true
     }
 
-    /// Sends the own steps of an epoch again, without the shards of the `delivered` proposals.
+    /// Sends this replica's steps of an epoch again, without the shards of the `delivered` proposals.
     pub(super) fn resend(
         &mut self,
         now: Instant,
@@ -343,7 +350,8 @@ impl HoneyBadger {
     }
 }
 
-/// Begins the broadcast of the own proposal. The seed is fixed, so the shards are the same after a restart.
+/// Begins the broadcast of this replica's proposal. The seed is fixed, so the shards are the same after a
+/// restart.
 fn broadcast(setup: &Setup, epoch: &mut Epoch, proposal: &Body, output: &mut Output) {
     if !Proposal::has_batches(proposal.bytes()) {
         return epoch.propose_plain(setup, proposal.bytes(), output);
@@ -353,7 +361,8 @@ fn broadcast(setup: &Setup, epoch: &mut Epoch, proposal: &Body, output: &mut Out
     epoch.propose_encrypted(setup, proposal.bytes().clone(), &seed, output);
 }
 
-/// A step may follow from any earlier step of this replica, so it waits for all records so far.
+/// Sends a step once all records so far are durable, because it may follow from any earlier step of this
+/// replica.
 fn send_durably(to: Target, epoch: u64, payload: Body, out: &mut Outbox) {
     out.send_after(out.last_ticket(), to, wire::Message::Step { epoch, payload });
 }

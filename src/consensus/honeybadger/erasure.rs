@@ -6,12 +6,12 @@ use bytes::Bytes;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{Digest, SortedMap};
 
-/// The value is coded behind its length, because the last shard is padded.
+/// The value is prefixed with its length before it is coded, because the last shard is padded.
 const LENGTH_BYTES: usize = size_of::<u32>();
-/// So many bytes of a leaf fill the widest registers.
+/// The number of bytes that BLAKE3 hashes at once with the widest SIMD registers.
 const FIRST_BYTES: usize = 16 * blake3::CHUNK_LEN;
 
-/// The bytes of a shard whose proof holds, with their digest.
+/// The bytes of a shard whose Merkle proof is valid, with their digest.
 #[derive(Clone)]
 pub(super) struct Verified {
     pub root: Digest,
@@ -23,7 +23,7 @@ pub(super) fn shards_needed(quorum: Quorum) -> usize {
     quorum.n() - 2 * quorum.f()
 }
 
-/// The codec needs an even size.
+/// Returns the size of each shard. It is even, because the codec requires that.
 pub(super) fn shard_bytes(quorum: Quorum, value_bytes: usize) -> usize {
     (LENGTH_BYTES + value_bytes).div_ceil(shards_needed(quorum)).next_multiple_of(2)
 }

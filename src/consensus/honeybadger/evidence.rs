@@ -21,13 +21,13 @@ const MAGIC: &[u8; 16] = b"quorate share 1\n";
 /// A share that failed verification, and what it was for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct InvalidShare {
-    /// The member whose proposal it concerns.
+    /// The member whose proposal the share concerns.
     pub proposer: NodeId,
     /// The round of the coin; `None` for a decryption share.
     pub round: Option<u8>,
     /// The encoded point that the sender had to multiply by its secret.
     pub base: [u8; 48],
-    /// What it sent instead.
+    /// The invalid share that the sender sent.
     pub share: Share,
 }
 
@@ -44,7 +44,8 @@ pub(super) struct ShareReport {
 pub(super) struct Evidence(SortedMap<(NodeId, &'static str), Body>);
 
 impl Evidence {
-    /// Keeps the report. Returns it for the node to store, unless it adds nothing.
+    /// Keeps a report and returns it for the node to store, unless there already is one of its kind against
+    /// that member.
     pub fn keep(&mut self, report: &ShareReport) -> Option<FaultProof> {
         let ShareReport { group, accused, .. } = *report;
         let key = (accused, report.kind());
@@ -75,7 +76,7 @@ impl ShareReport {
         Claim { group: self.group, accused: self.accused, kind: self.kind(), description }
     }
 
-    /// At best [`Verdict::Unsigned`].
+    /// Checks the report. Shares are not signed, so the best possible result is [`Verdict::Unsigned`].
     pub fn verify(&self, chain: &CertificateChain) -> Verdict {
         let is_invalid = |membership: &Membership| self.is_invalid_in(membership) == Some(true);
         match Verdict::in_epoch(chain, membership_epoch(self.epoch), self.accused, is_invalid) {
@@ -152,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_report_never_convicts_and_fails_if_its_share_is_valid() {
+    fn a_report_never_proves_a_fault_and_fails_if_its_share_is_valid() {
         let member = |id| Member { signing_key: modelled_key(NodeId(id), 0), ..Member::bare(NodeId(id)) };
         let mut membership =
             Membership { faulty: 1, members: (1..=4).map(member).collect(), ..Membership::default() };

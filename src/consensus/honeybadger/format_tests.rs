@@ -115,7 +115,7 @@ fn the_encodings_match_the_fixture() {
 }
 
 #[test]
-fn messages_and_records_come_back_and_have_one_encoding() {
+fn messages_and_records_round_trip_and_have_one_encoding() {
     for message in messages() {
         let (encoded, mut bodies) = (headers(&message), Vec::new());
         assert!(encoded.len() <= codec::headers_bound(&message));
@@ -134,7 +134,7 @@ fn messages_and_records_come_back_and_have_one_encoding() {
 }
 
 #[test]
-fn steps_and_proposals_come_back_and_have_one_encoding() {
+fn steps_and_proposals_round_trip_and_have_one_encoding() {
     for step in steps() {
         assert_eq!(Message::decode(&step.encode()).as_ref(), Some(&step));
         for payload in damaged(step.encode().bytes()).map(|bytes| Body::new(bytes.into())) {

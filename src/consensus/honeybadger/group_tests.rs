@@ -34,13 +34,13 @@ struct Node {
 struct Group {
     nodes: Vec<Node>,
     network: Vec<(NodeId, NodeId, Message)>,
-    /// The steps that each node has let out, to detect equivocation across restarts.
+    /// The steps that each node has sent, to detect equivocation across restarts.
     steps: BTreeMap<(NodeId, NodeId, u64, [u8; 4]), Body>,
     faults: Vec<Fault>,
     now: Instant,
     random: Prng,
     loss_percent: u64,
-    /// Its steps never arrive, so none of its proposals is included.
+    /// A node whose steps never arrive, so that none of its proposals is included.
     excluded: Option<NodeId>,
 }
 

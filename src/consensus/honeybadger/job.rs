@@ -9,9 +9,9 @@ use std::sync::Arc;
 use zeroize::Zeroizing;
 
 pub(super) enum Job {
-    /// Encrypts the own proposal and splits it into shards.
+    /// Encrypts this member's proposal and splits it into shards.
     Encrypt { label: Vec<u8>, value: Bytes, seed: Zeroizing<[u8; 32]> },
-    /// Verifies a ciphertext and computes the own share of its key.
+    /// Verifies a ciphertext and computes this member's decryption share.
     Verify { proposer: NodeId, label: Vec<u8>, bytes: Bytes },
     /// Combines the shares and decrypts.
     Combine { proposer: NodeId, ciphertext: Ciphertext, shares: Combiner },
@@ -31,11 +31,11 @@ pub(super) enum Outcome {
     },
 }
 
-/// What spares a member the verification and decryption of its own proposal.
+/// A member's own proposal, kept so that it need not verify and decrypt it.
 pub(super) struct Own {
     pub value: Bytes,
     pub ciphertext: Vec<u8>,
-    /// It stays secret until the subset is fixed.
+    /// This member's decryption share, which stays secret until the subset is fixed.
     pub share: Share,
 }
 

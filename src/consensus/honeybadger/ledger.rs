@@ -1,4 +1,4 @@
-//! [`Ledger`]: turns the results of epochs into log entries, and hands the entries to the store once they are durable.
+//! [`Ledger`]: turns the results of HoneyBadgerBFT's epochs into log entries, and hands the entries to the store once they are durable.
 //!
 //! An entry's term is its epoch. The bits from 40 up hold the number of the membership.
 
@@ -14,7 +14,7 @@ use std::collections::VecDeque;
 
 /// No further epoch is appended or read back while this many bytes wait for the disk or the store.
 const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
-/// What an entry counts there besides its body.
+/// The bytes that an entry counts towards that limit besides its body.
 const ENTRY_BYTES: usize = 256;
 /// The most entries in one read from the log.
 pub(super) const READ_ENTRIES_MAX: usize = 256;
@@ -23,15 +23,15 @@ pub(super) const READ_ENTRIES_MAX: usize = 256;
 pub(super) struct Ledger {
     /// The newest entry in the log.
     pub last: Slot,
-    /// Its timestamp.
+    /// The timestamp of the entry at `last`.
     stamp: Stamp,
     /// The first epoch whose last entry is not in the log.
     pub next_epoch: u64,
-    /// The last slot before that epoch. A catch-up or a crash can leave a part of an epoch in the log.
+    /// The last slot before `next_epoch`. A catch-up or a crash can leave a part of an epoch in the log.
     epoch_base: Slot,
     /// The newest entry that the store was given.
     pub delivered: Slot,
-    /// The first epoch whose last entry it was not given.
+    /// The first epoch whose last entry the store has not been given.
     pub delivered_epoch: u64,
     /// `last` and `next_epoch` at startup. The entries up to there are read back from the log, and nothing is appended meanwhile.
     recovered: (Slot, u64),
@@ -62,7 +62,7 @@ impl Ledger {
         }
     }
 
-    /// The store has the state at `position`, which is the end of an epoch.
+    /// Records that the store has the state at `position`, which is the end of an epoch.
     pub fn jump_to(&mut self, position: Position) {
         let Position { slot, stamp, next_epoch } = position;
         if self.last <= slot {
@@ -210,7 +210,7 @@ impl HoneyBadger {
         }
     }
 
-    /// Takes entries that were read back from the log. An installed snapshot may have overtaken them.
+    /// Handles entries that were read back from the log. An installed snapshot may have made them obsolete.
     pub(super) fn replay(&mut self, found: Fetched, out: &mut Outbox) {
         self.ledger.reading = None;
         let Fetched::Entries(entries) = found else { return };

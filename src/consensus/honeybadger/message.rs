@@ -13,7 +13,7 @@ use quorate_core::crypto::threshold::Share;
 /// A message about one member's proposal.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Message {
-    /// The member whose proposal it concerns.
+    /// The member whose proposal the message concerns.
     pub proposer: NodeId,
     /// The step of the protocol.
     pub content: Content,
@@ -69,7 +69,8 @@ pub struct Shard {
     pub bytes: Bytes,
 }
 
-/// Names a step of which a member sends at most one in an epoch: the proposer, the tag, the round and, for an estimate, its value.
+/// Identifies a step of which a member sends at most one in an epoch: the proposer, the tag, the round and,
+/// for an estimate, its value.
 pub(super) type StepKey = [u8; 4];
 
 const VALUE: u8 = 1;
@@ -142,7 +143,8 @@ impl Message {
 }
 
 impl Content {
-    /// Whether the sender must log it. A value follows from the logged proposal, and a share is the same whenever it is computed.
+    /// Whether the sender must log this step before sending it. It need not log a `Value`, which follows from
+    /// the logged proposal, or a share, which is the same whenever it is computed.
     pub(super) fn is_binding(&self) -> bool {
         !matches!(self, Content::Value(_) | Content::Vote(_, Vote::Coin(_)) | Content::Decrypt(_))
     }

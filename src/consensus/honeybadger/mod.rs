@@ -68,7 +68,7 @@ pub struct Setup {
     pub me: NodeId,
     /// All members.
     pub members: NodeSet,
-    /// Their number, and how many may be Byzantine.
+    /// The number of members, and how many may be Byzantine.
     pub quorum: Quorum,
     /// The key of the common coin.
     pub coin: (PublicKeys, SecretShare),
@@ -87,10 +87,11 @@ pub struct Output {
     pub faults: Vec<(NodeId, Violation)>,
 }
 
-/// What a correct member never does.
+/// A protocol violation, which a correct member never commits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Violation {
-    /// The sender or the proposer that it names is not a member, or it sends the first shards of another member's proposal.
+    /// The sender or the named proposer is not a member, or the sender distributes the initial shards of
+    /// another member's proposal.
     WrongSender,
     /// A shard is too long, or its proof does not match its position.
     InvalidShard,
@@ -100,16 +101,16 @@ pub enum Violation {
     InvalidCiphertext,
     /// A share of a coin or of a decryption does not verify.
     InvalidShare(InvalidShare),
-    /// It sends two different messages where one is allowed.
+    /// A member sends two different messages where only one is allowed.
     Equivocation,
 }
 
 impl Setup {
-    /// The number of members that one can wait for.
+    /// `n - f`: the most members whose messages a member can wait for.
     fn live(&self) -> usize {
         self.quorum.n() - self.quorum.f()
     }
-    /// Any set of this many holds `f + 1` correct members.
+    /// `2f + 1`: any set of this size includes `f + 1` correct members.
     fn amplifying(&self) -> usize {
         2 * self.quorum.f() + 1
     }

@@ -1,4 +1,4 @@
-//! The limits of a replica.
+//! The limits and size settings of a HoneyBadgerBFT replica.
 
 use super::proposal::{PROPOSAL_BATCHES_MAX, PROPOSAL_BYTES_MAX};
 use crate::pbft::Sizes;
@@ -10,7 +10,8 @@ pub const WINDOW: u64 = 8;
 /// A replica begins at most this many epochs from its first unfinished one on. The rest of the window lets slower replicas keep up.
 pub(super) const PIPELINE: u64 = 4;
 
-/// What encryption and the Merkle branch add to a proposal at most. Where `f` is 0, one shard holds all of it.
+/// The most bytes that encryption and the Merkle branch add to a proposal. If `f` is 0, one shard holds the
+/// whole proposal.
 const STEP_OVERHEAD_BYTES: usize = KIB;
 const STEP_BYTES_MAX: usize = PROPOSAL_BYTES_MAX + STEP_OVERHEAD_BYTES;
 const _: () = assert!(STEP_BYTES_MAX + KIB <= FRAME_BYTES_MAX, "any step fits a frame of its own");
@@ -25,7 +26,8 @@ pub(super) struct Options {
     pub memory_mib_max: u32,
 }
 
-/// The size of the largest step. The simulator's small logs take no record beyond PBFT's largest.
+/// Returns the size of the largest step. It is capped at PBFT's largest record, because the simulator's small
+/// logs accept nothing larger.
 pub(super) fn step_bytes_max(settings: &Settings) -> usize {
     STEP_BYTES_MAX.min(settings.pbft.new_view_bytes_max)
 }

@@ -1,7 +1,8 @@
-//! [`Peers`]: how far the other replicas are, and the retransmission of lost messages.
+//! [`Peers`]: the progress of the other replicas, and the retransmission of lost messages.
 //!
-//! The core has one timer. It runs while an epoch is not retired or a linked peer is at another epoch, and it only repeats requests. Its
-//! length affects how soon a loss is repaired, and never what is decided.
+//! The core has one timer. It runs while the replica still takes part in an epoch or a connected peer is at
+//! another epoch, and it only repeats requests. Its length affects how soon a loss is repaired, and never
+//! what is decided.
 
 use super::HoneyBadger;
 use crate::{Outbox, Target};
@@ -18,11 +19,11 @@ pub(super) struct Peers {
     /// Each peer's first unfinished epoch, as it last reported since its link came up.
     next: SortedMap<NodeId, u64>,
     missed: SortedMap<NodeId, Missed>,
-    /// `None` until the host reports links.
+    /// The connected nodes. `None` until the driver reports them.
     pub linked: Option<NodeSet>,
-    /// The own `next` in the last status for all peers.
+    /// The `next` that this replica has last broadcast in a status.
     announced: u64,
-    /// Whether the first unfinished epoch has moved in this burst.
+    /// Whether the first unfinished epoch has made progress in this turn.
     pub has_progressed: bool,
     pub retry_at: Option<Instant>,
     retries: u32,
@@ -31,7 +32,7 @@ pub(super) struct Peers {
 /// The epochs of which this replica may lack a peer's messages.
 #[derive(Clone, Copy)]
 struct Missed {
-    /// The first of them that it has not asked for.
+    /// The first of these epochs for which this replica has not requested a resend.
     unrequested: u64,
     last: u64,
 }
@@ -49,7 +50,7 @@ impl Peers {
     pub fn reset(&mut self) {
         *self = Peers { linked: self.linked, ..Peers::default() };
     }
-    /// At least `count` peers report that they have finished all epochs below the result.
+    /// Returns the highest epoch below which at least `count` peers report to have finished all epochs.
     pub fn finished_by(&self, count: usize) -> u64 {
         reached_by(count, self.next.values().copied())
     }

@@ -2,19 +2,24 @@
 //!
 //! ```text
 //! proposal   clock u64 · memory_mib_max u32 · batch...
-//! batch      node u8 · lane u8 · boot u64 · sequence u64 · floor u64 · signature 64 · length u32 · body
+//! batch      node u8 · lane u8 · boot u64 · sequence u64 · min_pending u64 · signature 64 · length u32 · body
 //! ```
 //!
-//! 1. A proposal that cannot be decoded, or that holds a batch without its origin's signature, is dropped as a whole. A proposer's own
-//!    batches need no signature, because the broadcast authenticates them.
-//! 2. The batches are sorted by origin and sequence number, and each is kept once. A batch that returns in a later epoch has no effect,
-//!    because of the session table.
-//! 3. The timestamp is the median of the proposers' clocks, or the previous timestamp if that is later. Correct proposers are a majority of
-//!    the included ones, so the median lies between two correct clocks. The memory limit in the entries is a median too.
-//! 4. The last entry is an operator's reconfiguration request if there is a valid one, and otherwise an empty entry.
+//! The first three fields of a batch are its *origin*: the node or client that submitted it, the request
+//! stream and the incarnation.
 //!
-//! All replicas must reach the same verdict on a signature. So a native client must sign its batches, because MACs are not accepted, and
-//! all members must list the same clients.
+//! 1. A proposal that cannot be decoded, or that holds a batch without its origin's signature, is dropped as
+//!    a whole. A proposer's own batches need no signature, because the broadcast authenticates them.
+//! 2. The batches are sorted by origin and sequence number, and each is kept once. A batch that returns in a
+//!    later epoch has no effect, because of the session table.
+//! 3. The timestamp is the median of the proposers' clocks, or the previous timestamp if that is later.
+//!    Correct proposers are a majority of the included ones, so the median lies between two correct clocks.
+//!    The memory limit in the entries is a median too.
+//! 4. The last entry is an operator's reconfiguration request if there is a valid one, and otherwise an empty
+//!    entry.
+//!
+//! All replicas must reach the same verdict on a signature. So a native client must sign its batches, because
+//! MACs are not accepted, and all members must list the same clients.
 
 use crate::bft::signed_batch;
 use bytes::{Buf, BufMut, Bytes};
@@ -39,9 +44,9 @@ pub(super) const PROPOSAL_BATCHES_MAX: usize = 512;
 pub struct Proposal {
     /// The proposer's wall clock.
     pub clock: Stamp,
-    /// Its `store.maxmemory`. The members agree on it like on the time, so a restart with another value cannot split them.
+    /// The proposer's `store.maxmemory`. The members agree on it as they do on the time, so a restart with
+    /// another value cannot make them diverge.
     pub memory_mib_max: u32,
-    /// The proposed batches.
     pub batches: Vec<Batch>,
 }
 
@@ -56,7 +61,7 @@ impl Proposal {
         HEADER_BYTES < encoded.len()
     }
 
-    /// The plaintext.
+    /// Encodes the proposal as the plaintext that is encrypted and broadcast.
     pub fn encode(&self) -> Bytes {
         let mut out =
             Vec::with_capacity(HEADER_BYTES + self.batches.iter().map(Self::bytes_of).sum::<usize>());
@@ -115,7 +120,8 @@ impl Proposal {
         let clock = median(proposals.iter().map(|proposal| proposal.clock));
         let memory_mib_max = median(proposals.iter().map(|proposal| proposal.memory_mib_max));
         let mut batches: Vec<Batch> = proposals.into_iter().flat_map(|proposal| proposal.batches).collect();
-        // Of two attempts, the one with the higher floor takes effect in more cases.
+        // Of two copies of a batch, keep the one with the higher `min_pending`, which takes effect in more
+        // cases.
         batches.arrange_by_key(|batch| (batch.origin, batch.sequence, Reverse(batch.min_pending)));
         if !canary::on(Canary::ProposalsNotDeduplicated) {
             batches.dedup_by_key(|batch| (batch.origin, batch.sequence));

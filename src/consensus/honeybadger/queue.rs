@@ -1,11 +1,12 @@
 //! [`Queue`]: the batches that this replica proposes until they take effect.
 //!
-//! A replica is *responsible* for the batches that its node and its clients gave it, and proposes all of them. When such a batch misses an
-//! epoch, the replica shares it. The others then propose a random part of the shared batches, so that a slow replica is not starved and
-//! few proposals overlap.
+//! A replica is *responsible* for the batches that its node and its clients gave it, and proposes all of
+//! them. When such a batch misses an epoch, the replica *shares* it by sending it to the others. They then
+//! propose a random part of the shared batches, so that a slow replica is not starved and few proposals
+//! overlap.
 //!
-//! The batches of an origin take effect only in order. A replica therefore proposes no batch that lies behind a gap, and after a miss it
-//! proposes the later batches again too.
+//! The batches of a *session* (one request stream of a node or client) take effect only in order. A replica
+//! therefore proposes no batch that follows a gap, and after a miss it proposes the later batches again too.
 
 use super::options::{Options, WINDOW};
 use super::proposal::Proposal;
@@ -16,9 +17,9 @@ use quorate_core::wire::sequence::{Verdict, classify};
 use quorate_core::wire::{Batch, Entry, EntryKind};
 use std::collections::VecDeque;
 
-/// The most batches of one origin node that wait.
+/// The most waiting batches of one submitting node.
 const NODE_BATCHES_MAX: usize = 1024;
-/// The most bytes of their bodies.
+/// The most bytes in the bodies of those batches.
 const NODE_BYTES_MAX: usize = 64 << 20;
 
 /// An origin's incarnation and a sequence number in it.
@@ -26,9 +27,10 @@ type Position = (u64, u64);
 
 #[derive(Default)]
 pub(super) struct Queue {
-    /// The last batch of each lane that took effect. It mirrors the session table, but only guides what this replica proposes.
+    /// The last batch of each session that took effect. It mirrors the session table, but only guides what
+    /// this replica proposes.
     applied: SortedMap<(NodeId, u8), Position>,
-    /// Invariant: no lane is empty, and its batches lie above its `applied`.
+    /// The waiting batches. Invariant: no session is empty, and its batches lie above its `applied`.
     sessions: SortedMap<(NodeId, u8), SortedMap<Position, Waiting>>,
     /// The number of waiting batches of each node, and their bytes.
     usage: SortedMap<NodeId, (usize, usize)>,
@@ -37,9 +39,9 @@ pub(super) struct Queue {
 struct Waiting {
     batch: Batch,
     is_responsible: bool,
-    /// The epoch after which this replica last sent it to the others.
+    /// The epoch after which this replica last sent the batch to the others.
     shared_after: Option<u64>,
-    /// The epoch in which this replica proposed it, or left it to the others.
+    /// The epoch in which this replica proposed the batch, or left it to the others.
     epoch: Option<u64>,
 }
 
@@ -47,7 +49,8 @@ fn session_of(origin: Origin) -> (NodeId, u8) {
     (origin.node, origin.lane)
 }
 
-/// The batches of a lane that take effect if they are decided in this order. One behind a gap would be proposed in vain for ever.
+/// Returns the batches of a session that take effect if they are decided in this order. A batch after a gap
+/// would be proposed again and again without effect.
 fn eligible<'a, W: std::ops::Deref<Target = Waiting> + 'a>(
     mut applied: Position,
     session: impl Iterator<Item = W> + 'a,
@@ -69,7 +72,8 @@ fn advance(applied: &mut Position, origin: &Origin, sequence: u64, min_pending: 
 }
 
 impl Queue {
-    /// Whether `add` would keep the batch. It is asked first, because that is cheaper than verifying a signature.
+    /// Checks whether `add` would keep the batch. Call it first, because it is cheaper than verifying a
+    /// signature.
     pub fn admit(&self, batch: &Batch) -> Result<(), RefusalKind> {
         let (session, position) = (session_of(batch.origin), (batch.origin.boot, batch.sequence));
         if position <= self.applied.get(&session).copied().unwrap_or_default()
@@ -100,7 +104,7 @@ impl Queue {
             (self.sessions.entry(session_of(batch.origin)).or_default(), (batch.origin.boot, batch.sequence));
         if let Some(known) = session.get_mut(&position) {
             known.is_responsible |= is_responsible;
-            // The origin repeats it, so the copies for the others may be lost.
+            // The origin has repeated the batch, so the copies for the others may have been lost.
             known.shared_after.take_if(|_| is_responsible);
             if known.batch.min_pending < batch.min_pending && known.batch.body.len() == batch.body.len() {
                 known.batch = batch;
@@ -120,7 +124,8 @@ impl Queue {
         all.filter(|waiting| waiting.epoch.is_none()).map(|waiting| Proposal::bytes_of(&waiting.batch)).sum()
     }
 
-    /// Chooses the batches of a proposal, one of each node in turn. It takes a lane of shared batches with probability `2 / live`.
+    /// Chooses the batches of a proposal, one of each node in turn. A session with only shared batches is
+    /// included with probability `2 / live`.
     pub fn select(&mut self, epoch: u64, live: usize, options: &Options, random: &mut Prng) -> Vec<Batch> {
         let mut nodes: SortedMap<NodeId, Vec<Vec<&mut Waiting>>> = SortedMap::new();
         for (key, session) in &mut self.sessions {
@@ -170,7 +175,7 @@ impl Queue {
         }
     }
 
-    /// The batches of `origin` up to `sequence` have taken effect, or never will.
+    /// Records that the batches of `origin` up to `sequence` have taken effect, or never will.
     pub fn settle(&mut self, origin: Origin, sequence: u64) {
         let (key, position) = (session_of(origin), (origin.boot, sequence));
         self.applied.insert(key, position);
@@ -184,9 +189,11 @@ impl Queue {
         }
     }
 
-    /// Makes the lanes that missed the epochs up to `epoch` ready again. Returns the batches to share.
+    /// Makes the sessions that missed the epochs up to `epoch` ready to be proposed again. Returns the
+    /// batches to share.
     ///
-    /// The batches behind a missed one are proposed again too, because they have no effect in the epochs that are under way.
+    /// The batches after a missed one are proposed again too, because they have no effect in the epochs that
+    /// are under way.
     pub fn end_epoch(&mut self, epoch: u64, has_proposed: bool) -> Vec<Batch> {
         let mut shared = Vec::new();
         for (key, session) in &mut self.sessions {
@@ -196,7 +203,7 @@ impl Queue {
             }
             if is_missed || !has_proposed {
                 let all = eligible(self.applied.get(key).copied().unwrap_or_default(), session.values_mut());
-                // The others may have lost it, or dropped it at a change of members.
+                // The others may have lost the batch, or dropped it at a change of members.
                 let is_due = |waiting: &Waiting| waiting.shared_after.is_none_or(|at| at + WINDOW <= epoch);
                 for waiting in all.filter(|waiting| waiting.is_responsible && is_due(waiting)) {
                     waiting.shared_after = Some(epoch);
@@ -212,13 +219,14 @@ impl Queue {
         self.sessions.values_mut().flat_map(SortedMap::values_mut).for_each(|waiting| waiting.epoch = None);
     }
 
-    /// Drops the batches of the other nodes.
+    /// Drops the batches of the nodes for which `stays` is false.
     pub fn retain(&mut self, stays: impl Fn(NodeId) -> bool) {
         self.sessions.retain(|(node, _), _| stays(*node));
         self.usage.retain(|node, _| stays(*node));
     }
 
-    /// Forgets what the other nodes had applied, because new nodes may take their positions.
+    /// Forgets the applied batches of the nodes for which `stays` is false, because new nodes may take their
+    /// positions.
     pub fn retain_sessions(&mut self, stays: impl Fn(NodeId) -> bool) {
         self.applied.retain(|(node, _), _| stays(*node));
     }

@@ -17,7 +17,7 @@ const QUERIES_MAX: usize = 64;
 
 #[derive(Default)]
 pub(super) struct Reads {
-    /// By id, the lowest epoch that each replica has named since the query.
+    /// For each query id, the lowest epoch that each replica has named since that query.
     queries: SortedMap<u64, SortedMap<NodeId, u64>>,
     /// The newest query, until it is sent.
     unsent: Option<u64>,
@@ -29,7 +29,7 @@ impl Reads {
             replies.entry(from).and_modify(|known| *known = voted.min(*known)).or_insert(voted);
         }
     }
-    /// The answers of an earlier membership prove nothing.
+    /// Discards all answers and asks again, because the answers of an earlier membership prove nothing.
     pub fn restart(&mut self) {
         self.queries.values_mut().for_each(SortedMap::clear);
         self.unsent = self.queries.keys().next_back().copied();
@@ -37,8 +37,10 @@ impl Reads {
 }
 
 impl HoneyBadger {
-    /// Retired epochs count as voted in. A replica that enters a membership while it lags retires unfinished epochs, and a compaction
-    /// then removes its votes in them from the log.
+    /// Returns the highest epoch that this replica has voted in or finished.
+    ///
+    /// Retired epochs count as voted in. A replica that enters a membership while it lags retires unfinished
+    /// epochs, and a compaction then removes its votes in them from the log.
     pub(super) fn voted(&self) -> u64 {
         self.epochs.voted.max(self.ledger.next_epoch.max(self.epochs.retired) - 1)
     }
@@ -48,7 +50,7 @@ impl HoneyBadger {
             return out.refuse(Refused::Reads { id }, RefusalKind::NotLeader { leader: None });
         }
         if self.reads.queries.len() == QUERIES_MAX {
-            // The older ones are closer to their answers.
+            // Drop the newest query, because the older ones are closer to their answers.
             self.reads.queries.pop_last();
         }
         self.reads.queries.entry(id).or_default();

@@ -1,4 +1,4 @@
-//! [`Replay`]: rebuilds a replica from its log. It keeps no entry's body, because the log may be larger than memory.
+//! [`Replay`]: rebuilds a HoneyBadgerBFT replica from its log. It keeps no entry's body, because the log may be larger than memory.
 
 use super::checkpoint::{self, Checkpointer};
 use super::epochs::Epochs;
@@ -11,7 +11,7 @@ use quorate_core::base::{Prng, Slot, SortedMap, Stamp};
 use quorate_core::wire::Record;
 use quorate_core::wire::honeybadger::{Note, ends_epoch};
 
-/// What the records of a group add up to.
+/// The state that is built up while a group's records are replayed.
 #[derive(Default)]
 pub(crate) struct Replay {
     checkpoints: checkpoint::Replay,
@@ -59,7 +59,8 @@ impl Replay {
             (std::mem::take(&mut startup.snapshot_sessions), Prng::from_seed((startup.seed)()));
         let checkpointer = Checkpointer::restore(checkpoints, settings, startup)?;
         let mut snapshot = checkpointer.position();
-        // A snapshot at a boundary names the next membership, but the old members may still need this replica's steps to get there.
+        // A snapshot at the last slot of a membership names the next membership, but the old members may
+        // still need this replica's messages to get there.
         if let Some((_, epoch, _)) = entries.get(&snapshot.slot).filter(|_| checkpointer.is_fenced()) {
             snapshot.next_epoch = epoch + 1;
         }
@@ -95,7 +96,7 @@ impl Replay {
         replica.enter_membership();
         replica.recall_sessions(sessions);
         replica.retire();
-        // The first `settle` is due at once, also if no input comes.
+        // The first `settle` is due at once, even if no input comes.
         replica.peers.retry_at = Some(now);
         Ok(replica)
     }

@@ -1,4 +1,4 @@
-//! HoneyBadgerBFT's entry in the registry, and its answers to the node's questions.
+//! Registers HoneyBadgerBFT, and implements the capability traits through which a node uses it.
 
 use super::evidence::ShareReport;
 use super::options::step_bytes_max;

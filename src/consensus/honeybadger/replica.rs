@@ -1,4 +1,4 @@
-//! [`HoneyBadger`]: one replica of one group. This file routes its inputs and follows the membership.
+//! [`HoneyBadger`]: one replica of a HoneyBadgerBFT group. This file routes its inputs and follows the membership. An *epoch* is one run of the protocol, and each membership runs many epochs.
 
 use super::Setup;
 use super::catch_up::CatchUp;
@@ -29,7 +29,7 @@ pub struct HoneyBadger {
     pub(super) group: GroupId,
     pub(super) me: NodeId,
     pub(super) boot: u64,
-    /// The epoch number of the membership that `setup`, `epochs` and `peers` belong to.
+    /// The number of the membership that `setup`, `epochs` and `peers` belong to.
     pub(super) membership: u64,
     /// `None` while this replica has no threshold keys, because it is not a member.
     pub(super) setup: Option<Arc<Setup>>,
@@ -184,7 +184,7 @@ impl HoneyBadger {
         }
     }
 
-    /// Queues a batch that `from` has handed in or shared.
+    /// Queues a batch that `from` has submitted, or has passed on from its own queue.
     fn submit(
         &mut self,
         from: NodeId,
@@ -242,7 +242,7 @@ impl HoneyBadger {
         self.follow_checkpointer(out);
     }
 
-    /// Acts on what the checkpointer has reached.
+    /// Handles the checkpointer's events.
     pub(super) fn follow_checkpointer(&mut self, out: &mut Outbox) {
         while let Some(event) = self.checkpointer.next_event() {
             match event {
@@ -274,7 +274,7 @@ impl HoneyBadger {
         }
     }
 
-    /// Takes on the checkpointer's membership. The open epochs of earlier memberships are void.
+    /// Switches to the checkpointer's membership. The open epochs of earlier memberships are void.
     pub(super) fn enter_membership(&mut self) {
         let (membership, keys, me) = (self.checkpointer.membership(), self.checkpointer.keys(), self.me);
         self.membership = membership.epoch;

@@ -14,7 +14,7 @@ impl Subset {
         Subset(setup.members.iter().map(|id| (id, (Broadcast::new(id), Agreement::new(epoch, id)))).collect())
     }
 
-    /// Takes a message whose sender and proposer are members.
+    /// Handles a message whose sender and proposer are members.
     pub fn receive(&mut self, setup: &Setup, from: NodeId, message: Message, out: &mut Output) {
         let (broadcast, agreement) = self.0.get_mut(&message.proposer).expect("the proposer is a member");
         match message.content {
@@ -35,7 +35,8 @@ impl Subset {
         }
     }
 
-    /// The included values by rising proposer, once they are fixed and delivered. `None` in place of a value that was encoded wrongly.
+    /// Returns the included values in ascending order of proposer, once they are fixed and delivered. A value
+    /// that was encoded wrongly is `None`.
     pub fn output(&self) -> Option<Vec<(NodeId, Option<Bytes>)>> {
         let is_fixed = self.0.values().all(|(_, agreement)| agreement.decision().is_some());
         let value = |(id, broadcast): (NodeId, &Broadcast)| Some((id, broadcast.delivered()?.clone()));

@@ -1,4 +1,4 @@
-//! Whole epochs and single agreements under random schedules, with `f` Byzantine members.
+//! Tests of whole epochs and single agreements under random schedules, with `f` Byzantine members.
 
 use super::agreement::Agreement;
 use super::*;
@@ -175,7 +175,7 @@ fn correct_members_agree_under_each_attack_and_report_it() {
 }
 
 #[test]
-fn a_message_that_names_a_stranger_or_an_oversized_shard_is_reported() {
+fn a_message_that_names_a_non_member_or_an_oversized_shard_is_reported() {
     let setups = setups(4);
     let (mut epoch, mut out) = (Epoch::new(&setups[0], EPOCH), Output::default());
     let value = |length| Content::Value(erasure::encode(setups[0].quorum, &vec![0; length]).remove(0));

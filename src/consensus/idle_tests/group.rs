@@ -1,4 +1,4 @@
-//! One group on a simulated network, with disks and stores that finish at once.
+//! The test harness: one group on a simulated network, with disks and stores that finish at once.
 
 use crate::bft::Quorum;
 use crate::registry::{self, Recovery, Settings};
@@ -218,7 +218,7 @@ impl Group {
         self.now = end;
     }
 
-    /// One burst with one input. A node that is down ignores it.
+    /// Runs one turn with one input. A node that is down ignores it.
     pub fn input(&mut self, id: u8, input: Input<Message>) {
         let node = self.nodes.get_mut(&id).expect("a member");
         let Some(core) = &mut node.core else { return };

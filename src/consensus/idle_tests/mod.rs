@@ -1,5 +1,6 @@
-//! Quiescence and leader placement, on one group of each protocol. The host behaves like a shard: it reports links, and sends no
-//! `Durable` to a quiescent core.
+//! Tests of quiescence (an idle group stops its timers and messages) and of leader placement, on one group of
+//! each protocol. The test driver behaves like a shard: it reports links, and sends no `Durable` to a
+//! quiescent core.
 
 mod group;
 mod pbft;

@@ -1,4 +1,4 @@
-//! [`Acceptor`]: promises and accepted values (2.2). It is plain state; the replica writes its records.
+//! [`Acceptor`]: promises and accepted values ("Paxos Made Simple", 2.2). It is plain state; the replica writes its records.
 
 use super::hash_entry;
 use quorate_core::base::canary::{self, Canary};
@@ -12,14 +12,14 @@ use std::hash::{Hash, Hasher};
 pub(super) struct Acceptance {
     pub ballot: Ballot,
     pub entry: Entry,
-    /// The write that holds it.
+    /// The ticket of the log write that holds the value.
     pub ticket: Ticket,
 }
 
 /// The acceptor of all slots above the commit index. Lower slots belong to the learner.
 #[derive(Clone, Debug, Default)]
 pub struct Acceptor {
-    /// The promise that covers all slots. It only rises.
+    /// The promise that covers all slots. It never decreases.
     promised: Ballot,
     /// The promises for single slots.
     promises: SortedMap<Slot, Ballot>,
@@ -33,12 +33,13 @@ impl Acceptor {
     pub fn promised(&self) -> Ballot {
         self.promised
     }
-    /// The lowest ballot that it still accepts in `slot`. An acceptance is a promise too.
+    /// Returns the lowest ballot that the acceptor still accepts in `slot`. An acceptance counts as a promise
+    /// too.
     pub fn promised_at(&self, slot: Slot) -> Ballot {
         let accepted = self.accepted(slot).map(|(ballot, _)| ballot).filter(|it| *it != Ballot::CHOSEN);
         self.promised.max(self.promises.get(&slot).copied().max(accepted).unwrap_or_default())
     }
-    /// The value that it accepted last in `slot`, and its ballot.
+    /// Returns the value that was accepted last in `slot`, and its ballot.
     pub fn accepted(&self, slot: Slot) -> Option<(Ballot, &Entry)> {
         self.accepted.get(&slot).map(|it| (it.ballot, &it.entry))
     }
@@ -83,18 +84,18 @@ impl Acceptor {
         self.bytes += acceptance.entry.body.len();
         self.bytes -= self.accepted.insert(slot, acceptance).map_or(0, |old| old.entry.body.len());
     }
-    /// Gives up a slot whose value is chosen.
+    /// Removes a slot whose value is chosen, and returns its accepted value.
     pub(super) fn take(&mut self, slot: Slot) -> Option<Acceptance> {
         self.promises.remove(&slot);
         self.accepted.remove(&slot).inspect(|taken| self.bytes -= taken.entry.body.len())
     }
-    /// Gives up the slots that a snapshot holds.
+    /// Removes the slots up to `slot`, which a snapshot holds.
     pub(super) fn forget_through(&mut self, slot: Slot) {
         self.promises = self.promises.split_off(&slot.next());
         self.accepted = self.accepted.split_off(&slot.next());
         self.count_bytes();
     }
-    /// Frees the nodes of empty maps.
+    /// Frees the memory of the maps if they are empty.
     pub(super) fn shrink(&mut self) {
         if self.accepted.is_empty() && self.promises.is_empty() {
             *self = Acceptor { promised: self.promised, ..Acceptor::default() };

@@ -1,10 +1,12 @@
-//! A learner that is behind fetches chosen values from a peer that has them, or a snapshot if they have left that peer's log.
+//! Lets a Paxos learner that is behind fetch chosen values from a peer that has them, or a snapshot if that
+//! peer has compacted them.
 //!
-//! Every message carries its sender's commit index, so a replica notices that it is behind. It asks one peer for one window at a time, and
-//! for the next when the previous one is on its disk. The peer keeps no timer; the learner repeats a request that times out.
+//! Every message carries its sender's commit index, so a replica notices that it is behind. It asks one peer,
+//! the *source*, for one window at a time, and for the next when the previous one is on its disk. The source
+//! keeps no timer; the learner repeats a request that times out.
 //!
-//! The source keeps the log above a snapshot that it is sending, until the log has grown by that snapshot's size or by 16 MiB, whichever is
-//! more.
+//! The source keeps the log above a snapshot that it is sending, until the log has grown by that snapshot's
+//! size or by 16 MiB, whichever is more.
 
 use super::replica::{Peer, Replica};
 use crate::raft::Mark;
@@ -18,7 +20,8 @@ use std::hash::{Hash, Hasher};
 
 /// After this many timeouts without progress, a learner prefers another peer.
 const TIMEOUTS_MAX: u32 = 2;
-/// The same during a snapshot transfer, which must start again at another peer.
+/// Like `TIMEOUTS_MAX`, during a snapshot transfer. It is higher because another peer would have to start the
+/// transfer again.
 const SNAPSHOT_TIMEOUTS_MAX: u32 = 8;
 
 /// The learner's side.
@@ -28,14 +31,14 @@ pub(super) struct CatchUp {
     source: Option<NodeId>,
     /// The id of the newest request.
     id: u64,
-    /// When to ask, or to ask again. Running while a peer is known to be ahead.
+    /// When to send or repeat a request. It is set while a peer is known to be ahead.
     due: Option<Instant>,
     /// The commit index when the wait for a first request began.
     stuck_at: Slot,
     timeouts: u32,
     /// The peers that did not answer.
     failed: NodeSet,
-    /// The source's snapshot on its way in.
+    /// The snapshot that is being received from the source.
     staging: Option<Staging>,
 }
 
@@ -43,21 +46,22 @@ pub(super) struct CatchUp {
 struct Staging {
     mark: Mark,
     total: u64,
-    /// The host has all bytes below this offset.
+    /// The node has received all bytes below this offset.
     next: u64,
 }
 
-/// What one peer is fetching.
+/// The source's state for one peer that is fetching from it.
 #[derive(Clone, Debug)]
 pub(super) struct Serving {
     id: u64,
     /// What to send next; `None` when the window has ended.
     cursor: Option<Cursor>,
-    /// The read under way, and the cursor that it was for.
+    /// The disk read under way, and the cursor that it was for.
     job: Option<(JobId, Cursor)>,
-    /// The size of a window of pieces. It doubles while each takes less than an election timeout, and halves otherwise.
+    /// The size of a window of snapshot chunks. It doubles while each window takes less than an election
+    /// timeout, and halves otherwise.
     chunk_window: usize,
-    /// What is left of the window.
+    /// The messages and bytes that are left in the window.
     messages: usize,
     bytes: usize,
     /// The peer needs the log above this slot, and the log keeps it until `Learner::grown` reaches the limit.
@@ -68,7 +72,7 @@ pub(super) struct Serving {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Cursor {
     Entries(Slot),
-    /// A snapshot, or the newest, and an offset in it.
+    /// A snapshot's slot, or `None` for the newest snapshot, and an offset in it.
     Snapshot(Option<Slot>, u64),
 }
 
@@ -79,7 +83,7 @@ impl CatchUp {
     pub fn is_installing(&self) -> bool {
         self.staging.is_some()
     }
-    /// The host has lost chunks from offset `next` on.
+    /// Resumes the transfer at offset `next`, because the node has lost the chunks from there on.
     pub fn rewind(&mut self, slot: Slot, next: u64) {
         if let Some(staging) = self.staging.as_mut().filter(|staging| staging.mark.slot == slot) {
             staging.next = staging.next.min(next);
@@ -108,7 +112,8 @@ impl Replica {
     pub(super) fn can_catch_up(&self) -> bool {
         self.ahead().any(|peer| !self.catch_up.failed.contains(peer.id))
     }
-    /// Ends a burst. Unless `has_gap`, it first waits a heartbeat interval, because the missing messages are usually in flight.
+    /// Requests missing values at the end of a turn. Unless `has_gap`, it first waits a heartbeat interval,
+    /// because the missing messages are usually in flight.
     pub(super) fn request_missing(&mut self, has_gap: bool, out: &mut Outbox) {
         let (now, commit) = (self.now, self.commit());
         self.catch_up.staging.take_if(|staging| staging.mark.slot <= commit);
@@ -154,7 +159,8 @@ impl Replica {
         self.catch_up.id += 1;
         self.catch_up.due = Some(self.now.after(self.options.election_max));
         let (snapshot, offset) = self.catch_up.staging.map_or((Slot::ZERO, 0), |it| (it.mark.slot, it.next));
-        // While the host installs a whole snapshot, the request only makes the source keep the log above it.
+        // While the node installs a complete snapshot, the request only makes the source keep the log above
+        // it.
         let is_whole = self.catch_up.staging.is_some_and(|staging| staging.next == staging.total);
         if self.log_space != LogSpace::None {
             let from = if is_whole { Slot::ZERO } else { self.commit().next() };
@@ -162,7 +168,7 @@ impl Replica {
             self.reply(source, Ballot::ZERO, kind, out);
         }
     }
-    /// A part of a window has arrived.
+    /// Records that a part of a window has arrived, and requests the next window after its last part.
     fn note_part(&mut self, from: NodeId, ends: u64, is_progress: bool, out: &mut Outbox) {
         if self.catch_up.source != Some(from) {
             return;
@@ -208,7 +214,8 @@ impl Replica {
             _ => (),
         }
     }
-    /// Takes a chosen value from a peer. It is written only if the log has another value in its slot.
+    /// Commits a chosen value from a peer. It is written to the log unless the acceptor already holds that
+    /// value.
     fn learn(&mut self, entry: Entry, out: &mut Outbox) {
         if entry.slot == self.commit().next() {
             if self.acceptor.accepted(entry.slot).is_none_or(|(_, own)| *own != entry) {
@@ -217,7 +224,7 @@ impl Replica {
             self.commit_next(out);
         }
     }
-    /// Passes a chunk to the host if it is the next one.
+    /// Passes a chunk to the node for installation if it is the next one.
     fn stage(&mut self, chunk: Staging, body: Body, out: &mut Outbox) -> bool {
         let Staging { mark, total, next: offset } = chunk;
         let staging = &mut self.catch_up.staging;
@@ -230,7 +237,8 @@ impl Replica {
         out.install(mark.slot, mark.term, mark.stamp, offset, total, body);
         true
     }
-    /// A peer's snapshot is durable and has become the store's state. Values above it stay, because they may be chosen.
+    /// Continues from a peer's snapshot, which is durable and has become the store's state. Values above it
+    /// stay, because they may be chosen.
     pub(super) fn installed(&mut self, slot: Slot, stamp: Stamp, members: &Body, out: &mut Outbox) {
         self.stop_catching_up();
         if self.commit() < slot {
@@ -326,7 +334,7 @@ impl Replica {
         let ends = self.advance(to, bytes, last.map(|last| Cursor::Entries(last.next())));
         self.send(to, Ballot::ZERO, Kind::Decided { ends, entries }, out);
     }
-    /// A read from disk has ended.
+    /// Handles the result of a disk read.
     pub(super) fn fetched(&mut self, job: JobId, found: Fetched, out: &mut Outbox) {
         if self.learner.ends_job(job) {
             if let Fetched::Entries(entries) = found {
@@ -367,8 +375,9 @@ impl Replica {
         self.serve(to, out);
     }
 
-    /// The own snapshot at `slot` is durable, so the log may drop all but the newest entries below it. It keeps what a peer needs after a
-    /// snapshot transfer; under steady writes, that peer would otherwise need one snapshot after another.
+    /// Compacts the log after a local snapshot at `slot` has become durable. It keeps the newest entries
+    /// below the snapshot, and those that a peer needs after a snapshot transfer. Under steady writes, that
+    /// peer would otherwise need one snapshot after another.
     pub(super) fn compact(&mut self, slot: Slot, out: &mut Outbox) {
         if self.learner.delivered() < slot {
             return;

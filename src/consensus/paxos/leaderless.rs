@@ -1,17 +1,20 @@
 //! [`Paxos`]: single-decree Paxos for each slot, without a leader.
 //!
-//! A replica proposes its own batches, each in the lowest slot that nobody is known to use. If two replicas pick the same slot, the higher
-//! ballot wins it and the other replica moves on to a new one. A slot that stays undecided blocks the log, so every replica that knows of
-//! it runs both phases for it after a random back-off, and proposes a no-op if the slot is free.
+//! A replica proposes its own batches, each in the lowest slot that nobody is known to use. If two replicas
+//! pick the same slot, the higher ballot wins it and the other replica moves on to a new one. A slot that
+//! stays undecided blocks the log, so every replica that knows of it runs both phases for it after a random
+//! back-off, and proposes a no-op if the slot is free.
 //!
-//! Each lost slot raises a replica's first round, so low ids do not starve. The batches of one origin take effect only in order. If a batch
-//! loses its slot in phase 2, the replica proposes all later ones again too.
+//! Each lost slot raises a replica's first round, so low ids do not starve. The batches of one *origin* (the
+//! front end that submitted them) take effect only in order. If a batch loses its slot in phase 2, the
+//! replica proposes all later ones again too.
 //!
-//! A replica works only within a window above its commit index. The window starts at alpha, shrinks to a quarter with each attempt, and
-//! grows by one with each decision, so retries do not swamp a slow disk or link.
+//! A replica works only within a window above its commit index. The window starts at alpha (the pipeline
+//! limit of "Paxos Made Simple", 3), shrinks to a quarter with each attempt, and grows by one with each
+//! decision, so retries do not swamp a slow disk or link.
 //!
-//! A read asks a majority for the highest slot in which each has accepted a value, and waits until that slot is committed locally. A
-//! replica that cannot reach a majority refuses writes and reads.
+//! A read asks a majority for the highest slot in which each has accepted a value, and waits until that slot
+//! is committed locally. A replica that cannot reach a majority refuses writes and reads.
 
 use super::proposer::{Proposer, is_majority};
 use super::reads::Reads;
@@ -27,11 +30,12 @@ use quorate_core::wire::{Batch, Entry};
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 
-/// The most batches that wait to be chosen. The host has at most 256 of its clients' outstanding.
+/// The most batches that wait to be chosen. A node has at most 256 batches of its clients outstanding.
 const QUEUE_MAX: usize = 1024;
 /// The back-off doubles at most this many times.
 const DOUBLINGS_MAX: u32 = 3;
-/// A read that is not answered within this many times `election_max` is refused. Its host has given up by then.
+/// A read that is not answered within this many times `election_max` is refused. The node has stopped waiting
+/// for it by then.
 const READ_LASTS: u32 = 16;
 
 /// A batch of this replica that is not chosen yet.
@@ -39,7 +43,7 @@ const READ_LASTS: u32 = 16;
 struct Pending {
     batch: Batch,
     clock: Stamp,
-    /// Where it was proposed last.
+    /// The slot in which the batch was proposed last.
     slot: Option<Slot>,
 }
 
@@ -47,7 +51,8 @@ struct Pending {
 #[derive(Clone, Debug)]
 pub struct Paxos {
     pub(super) replica: Replica,
-    /// In the order in which they must take effect. Those with a slot come first, and their slots rise.
+    /// The pending batches, in the order in which they must take effect. Those with a slot come first, in
+    /// ascending slot order.
     queue: VecDeque<Pending>,
     /// One proposer for each slot that this replica is trying to decide.
     proposers: SortedMap<Slot, Proposer>,
@@ -59,15 +64,16 @@ pub struct Paxos {
     rival: Ballot,
     /// How many slots in a row went to others. It raises the first ballot, so a replica with a low id gets its turn.
     losses: u32,
-    /// When the first undecided slot began to block the log, and when to decide it. Running while there is one.
+    /// When the first undecided slot began to block the log, and when this replica will try to decide it. It
+    /// is set while there is such a slot.
     back_off: Option<(Instant, Instant)>,
     doublings: u32,
-    /// How far above the commit index it begins phase 1, at most alpha. A back-off shrinks it and each decision widens it, because more
-    /// proposals would only lengthen the queue of a slow disk or link.
+    /// How far above the commit index this replica begins phase 1, at most alpha. A back-off shrinks it,
+    /// because more proposals would only lengthen the queue of a slow disk or link. Each decision widens it.
     window: u64,
-    /// After a back-off: the slots of this range that it has yet to try.
+    /// After a back-off, the range of slots that this replica has yet to try.
     recovery: Option<(Slot, Slot)>,
-    /// The epoch and the commit index at the end of the last burst.
+    /// The membership's epoch and the commit index at the end of the last turn.
     settled: (u64, Slot),
     reads: Reads,
     /// When to exchange commit indexes. `None` while quiescent.
@@ -80,7 +86,7 @@ impl Paxos {
         let replay = Replay::new(&setup.options);
         Paxos::recover(setup, now, Mark::ZERO, replay).expect("an empty log has no holes")
     }
-    /// A replica as its snapshot and its log describe it.
+    /// Recovers a replica from its snapshot and its log.
     pub fn recover(
         setup: Setup,
         now: Instant,
@@ -105,18 +111,17 @@ impl Paxos {
             replica,
         })
     }
-    /// Its acceptor and learner.
     pub fn replica(&self) -> &Replica {
         &self.replica
     }
-    /// The proposers of the slots that it is trying to decide.
+    /// Returns the proposers of the slots that this replica is trying to decide.
     pub(crate) fn proposers(&self) -> impl Iterator<Item = &Proposer> {
         self.proposers.values()
     }
     pub(super) fn has_stopped(&self) -> bool {
         self.status_at.is_none()
     }
-    /// Feeds a model checker all state but times, random numbers and absolute tickets.
+    /// Hashes the state for the model checker, except for times, random numbers and absolute log tickets.
     pub fn hash_state(&self, to: &mut impl Hasher) {
         self.replica.hash_state(to);
         (&self.chosen, self.horizon, self.rival, self.losses, self.queue.len(), self.proposers.len())
@@ -239,7 +244,7 @@ impl Paxos {
         if !self.admits(from, ballot, slot, out) {
             return;
         }
-        // Somebody else is working on the slot that blocks the log, so this replica backs off anew.
+        // Another proposer is working on the slot that blocks the log, so this replica restarts its back-off.
         if slot == self.replica.commit().next() && self.replica.acceptor.promised_at(slot) < ballot {
             self.back_off = None;
         }
@@ -266,7 +271,8 @@ impl Paxos {
 
     fn on_chosen(&mut self, slot: Slot, ballot: Ballot) {
         self.horizon = self.horizon.max(slot);
-        // Without the value, the notice would only keep this replica from finding it.
+        // Ignore the notice if the acceptor lacks the value. It would only keep this replica from finding the
+        // value.
         if self.replica.acceptor.accepted(slot).is_some_and(|(accepted, _)| ballot <= accepted) {
             self.chosen.insert(slot, ballot);
             self.proposers.remove(&slot);
@@ -328,7 +334,8 @@ impl Paxos {
         if let Some(why) = refusal.or((batch.origin.node == OPERATOR).then_some(RefusalKind::Void)) {
             return out.refuse(Refused::Batch(batch), why);
         }
-        // The origin has given up the batches below the floor, and after a repeated batch it repeats all later ones.
+        // The origin has abandoned the batches below `min_pending`, and after a repeated batch it repeats all
+        // later ones.
         let kept = batch.min_pending..batch.sequence;
         self.queue.retain(|it| it.batch.origin != batch.origin || kept.contains(&it.batch.sequence));
         self.queue.push_back(Pending { batch, clock, slot: None });
@@ -350,7 +357,7 @@ impl Paxos {
         }
     }
 
-    /// Begins phase 1 in a new slot for each batch that has none to wait for.
+    /// Begins phase 1 in a new slot for each waiting batch that no running phase 1 will serve.
     fn open_slots(&mut self, out: &mut Outbox) {
         let preparing = self.proposers.values().filter(|proposer| proposer.size().0 == 0).count();
         let waiting = self.queue.iter().rev().take_while(|pending| pending.slot.is_none()).count();
@@ -376,7 +383,7 @@ impl Paxos {
             && self.replica.log_space != LogSpace::None
     }
 
-    /// Begins phase 1 for `slot`, in a round above `round` and above the own promise.
+    /// Begins phase 1 for `slot`, in a round above `round` and above this replica's own promise.
     fn prepare(&mut self, slot: Slot, round: u32, out: &mut Outbox) {
         let promised = self.replica.acceptor.promised_at(slot);
         let mut ballot = self.replica.ballot(round.max(promised.round()) + 1);
@@ -397,7 +404,8 @@ impl Paxos {
             if proposer.size().0 != 0 || !proposer.is_prepared(replica.me) {
                 continue;
             }
-            // The other acceptors hold about as much as the own one, and would drop a proposal beyond their limit.
+            // The other acceptors hold about as many bytes as the local one, and would drop a proposal beyond
+            // their limit.
             if replica.commit().next() < slot
                 && replica.options.unapplied_bytes_max / 2 < replica.acceptor.size().1
             {
@@ -430,7 +438,8 @@ impl Paxos {
         }
     }
 
-    /// Another proposer uses `ballot` in `slot`. A lower one in phase 1 leaves the slot to it; one in phase 2 may still succeed.
+    /// Handles the news that another proposer uses `ballot` in `slot`. A local proposer with a lower ballot
+    /// gives up the slot if it is in phase 1. In phase 2 it may still succeed.
     fn on_rival(&mut self, slot: Slot, ballot: Ballot) {
         let Some(proposer) = self.proposers.get(&slot).filter(|it| it.ballot() < ballot) else { return };
         (self.rival, self.recovery) = (self.rival.max(ballot), None);
@@ -491,7 +500,7 @@ impl Paxos {
             && replica.roles.current().incoming.and(replica.reachable()).iter().next() == Some(replica.me);
         let batch = replica.take_change().or_else(|| is_in_charge.then(|| replica.take_final_change())?);
         self.queue.extend(batch.map(|batch| Pending { batch, clock: Stamp::ZERO, slot: None }));
-        // It also fills the old voters' remaining slots with no-ops, without a back-off.
+        // That voter also fills the old voters' remaining slots with no-ops, without a back-off.
         if let Some(last) = replica.roles.boundary().filter(|last| is_in_charge && self.horizon < *last) {
             self.recovery = Some((self.horizon.max(replica.commit()).next(), last));
         }
@@ -507,7 +516,8 @@ impl Paxos {
         self.reads.answer(from, round, slot, |answered| is_majority(voters, answered));
     }
 
-    /// A majority has accepted each acknowledged write, so the highest slot that any majority reports covers them all.
+    /// Starts a round of reads, and answers those that are ready. A majority has accepted each acknowledged
+    /// write, so the highest slot that any majority reports covers them all.
     fn serve_reads(&mut self, out: &mut Outbox) {
         let (voters, commit) = (self.replica.voters(), self.replica.commit());
         if self.reads.begin_round(usize::MAX) {
@@ -523,7 +533,8 @@ impl Paxos {
         }
     }
 
-    /// Tells the members that may have missed a decision. Without `Input::Links` it tells all, as a sign of life.
+    /// Sends the commit index to the members that may have missed a decision. Without `Input::Links` it sends
+    /// it to all members, as a keepalive.
     fn exchange_status(&mut self, out: &mut Outbox) {
         let replica = &self.replica;
         let (now, commit, boundary) = (replica.now, replica.commit(), replica.roles.boundary());
@@ -533,10 +544,10 @@ impl Paxos {
         let is_unsure = |id: &NodeId| replica.is_linked(*id) && !is_in_sync(*id);
         if self.status_at.take_if(|at| *at <= now).is_some() {
             for id in replica.others().iter().filter(|id| replica.linked.is_none() || is_unsure(id)) {
-                // A peer whose host reports links may be quiescent, and then only answers.
+                // A peer that gets `Input::Links` may be quiescent, and then sends only answers.
                 let is_silent = |it: &Peer| replica.options.election_min < now.since(it.heard);
-                let needs_sign = replica.linked.is_none() && replica.peer(id).is_some_and(is_silent);
-                replica.send_status(id, !is_in_sync(id) || needs_sign, out);
+                let needs_keepalive = replica.linked.is_none() && replica.peer(id).is_some_and(is_silent);
+                replica.send_status(id, !is_in_sync(id) || needs_keepalive, out);
             }
             let lasts = replica.options.election_max * READ_LASTS;
             if let Some(until) = now.0.checked_sub(lasts.as_nanos() as u64) {

@@ -1,8 +1,9 @@
-//! [`Learner`]: the chosen prefix of the log (2.3), and its delivery to the store.
+//! [`Learner`]: the chosen prefix of the log ("Paxos Made Simple", 2.3), and its delivery to the store.
 //!
-//! A ballot is a round and the proposer's member id. Operators see it as the term 64 × round + position. A value keeps the term of the
-//! ballot that first proposed it, so terms can fall along the log. Proposers have different clocks, so the learner raises each timestamp to
-//! its predecessor's when it delivers the entry.
+//! A ballot is a round and the proposer's member id. Operators see it as the term 64 × round + the proposer's
+//! position (node id). A value keeps the term of the ballot that first proposed it, so terms can decrease
+//! along the log. Proposers have different clocks, so the learner raises each timestamp to its predecessor's
+//! when it delivers the entry.
 
 use super::hash_entry;
 use crate::raft::Options;
@@ -17,19 +18,20 @@ use std::hash::{Hash, Hasher};
 pub struct Learner {
     /// The log holds the chosen value of every slot above this one, up to `commit`.
     compacted: Slot,
-    /// Invariant: `floor <= applied <= delivered <= commit`.
+    /// Invariant: `compacted <= applied <= delivered <= commit`.
     applied: Slot,
     delivered: Slot,
     commit: Slot,
     /// The timestamp of the entry at `delivered`.
     stamp: Stamp,
-    /// The values that end at `commit`, each with its write. A value that is not durable yet stays here.
+    /// The newest values, which end at `commit`, each with the ticket of its log write. A value that is not
+    /// durable yet is never evicted.
     cache: VecDeque<(Entry, Ticket)>,
-    /// The size of their bodies.
+    /// The size of the bodies in `cache`.
     bytes: usize,
-    /// The size of all bodies chosen since the start.
+    /// The size of all bodies that were chosen since the node started.
     grown: u64,
-    /// The read of undelivered values that have left the cache.
+    /// The disk read of undelivered values that were evicted from the cache.
     job: Option<JobId>,
     /// The next such read waits until the store has applied this slot.
     resume: Slot,
@@ -65,7 +67,7 @@ impl Learner {
         self.grown
     }
 
-    /// Takes the chosen value of the slot after the commit index.
+    /// Appends the chosen value of the slot after the commit index.
     pub(super) fn learn(&mut self, entry: Entry, ticket: Ticket) {
         assert_eq!(entry.slot, self.commit.next());
         self.commit = entry.slot;
@@ -79,7 +81,7 @@ impl Learner {
         self.cache.clear();
         (self.compacted, self.commit, self.bytes) = (slot, slot, 0);
     }
-    /// The store has loaded a snapshot.
+    /// Continues from a snapshot that the store has loaded.
     pub(super) fn restart_at(&mut self, slot: Slot, stamp: Stamp) {
         assert!(self.delivered <= slot && slot <= self.commit);
         (self.applied, self.delivered, self.stamp) = (slot, slot, stamp);
@@ -90,7 +92,8 @@ impl Learner {
             self.evict_first();
         }
     }
-    /// The store may report a slot of a snapshot whose installation is reported later. Timestamps go on from that snapshot's then.
+    /// Records the store's applied slot, capped at `delivered`. The store may report the slot of a snapshot
+    /// before its installation is reported, and timestamps must then continue from that snapshot's.
     pub(super) fn note_applied(&mut self, slot: Slot) {
         self.applied = self.applied.max(slot.min(self.delivered));
     }
@@ -111,7 +114,8 @@ impl Learner {
             out.ship(*next_job, Fetch::Entries { from, count, bytes });
         }
     }
-    /// Proposers have different clocks, and a no-op has no time at all. Every learner raises the timestamps in the same way.
+    /// Delivers one entry, with a timestamp no lower than its predecessor's. Proposers have different clocks,
+    /// and a no-op has no time at all. Every learner raises the timestamps in the same way.
     fn deliver_one(&mut self, entry: Entry, out: &mut Outbox) {
         (self.delivered, self.stamp) = (entry.slot, self.stamp.max(entry.stamp));
         out.commit(Entry { stamp: self.stamp, ..entry });
@@ -130,7 +134,8 @@ impl Learner {
         }
     }
 
-    /// Durable values leave memory: the applied ones beyond the cache's limits, the others beyond larger ones.
+    /// Evicts durable values from memory: applied ones beyond the cache's limits, and unapplied ones beyond
+    /// larger limits.
     pub(super) fn evict(&mut self, options: &Options, durable: Ticket) {
         while let Some((entry, _)) = self.cache.front().filter(|(_, ticket)| *ticket <= durable) {
             let exceeds = |entries, bytes| entries < self.cache.len() || bytes < self.bytes;

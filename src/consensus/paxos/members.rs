@@ -1,15 +1,19 @@
-//! Who votes in which slot, and how that changes (3, last paragraph).
+//! Determines who votes in which slot of a Paxos group, and how that changes ("Paxos Made Simple", 3, last
+//! paragraph).
 //!
-//! A proposer works at most alpha slots above its commit index, so it knows the voters of every slot that it proposes in. A change of the
-//! voters takes two entries. The first, chosen in slot i, lists the old and the new voters: the old ones decide the slots below
-//! i + alpha, and the new ones the rest. The second drops the old voters. It is proposed when a majority of the new voters has recorded
-//! all slots of the old ones, because those may be switched off then.
+//! A proposer works at most alpha slots above its commit index, so it knows the voters of every slot that it
+//! proposes in. A change of the voters takes two entries. The first, chosen in slot i, lists the old and the
+//! new voters: the old ones decide the slots below i + alpha, and the new ones the rest. The second drops the
+//! old voters. It is proposed when a majority of the new voters has recorded all slots of the old ones,
+//! because the old voters may be switched off then.
 //!
-//! The first entry names the old voters so that a snapshot from inside the window still tells who decides its remaining slots.
+//! The first entry names the old voters so that a snapshot from inside the window still tells who decides its
+//! remaining slots.
 //!
-//! A node that has lost its disk must join again as a learner with a new id. If it gets the same position, its generation is higher, and a
-//! proposer counts an answer only from the generation that its own membership lists. A joining replica proposes nothing until its log has
-//! reached the entry that added it.
+//! A node that has lost its disk must join again as a learner with a new id. It may get the same *position*
+//! (the small node id that messages use), but then with a higher *generation*. A proposer counts an answer
+//! only from the generation that its own membership lists. A joining replica proposes nothing until its log
+//! has reached the entry that added it.
 
 use super::proposer::is_majority;
 use super::replica::Replica;
@@ -31,11 +35,11 @@ pub(super) struct Roles {
     alpha: u64,
 }
 
-/// An operator's request that this replica has taken.
+/// An operator's reconfiguration request that this replica has accepted.
 #[derive(Clone, Debug)]
 pub(super) struct Change {
     next: Configuration,
-    /// `None` once it is proposed.
+    /// The request's batch, or `None` once it is proposed.
     batch: Option<Batch>,
     /// The members that have sent a message since the request arrived.
     pub heard: NodeSet,
@@ -64,7 +68,7 @@ impl Roles {
     pub fn is_ahead_of_log(&self) -> bool {
         self.state.epoch() < self.current.epoch
     }
-    /// While the voters change: the last slot of the old ones.
+    /// Returns the last slot of the old voters, while the voters are changing.
     pub fn boundary(&self) -> Option<Slot> {
         let delay = if canary::on(Canary::PaxosChangeAtOnce) { 0 } else { self.alpha - 1 };
         let is_changing = !self.current.outgoing.is_empty() && !self.is_ahead_of_log();
@@ -82,13 +86,13 @@ impl Roles {
         self.current.membership.as_ref().map_or(0, |membership| membership.id_at(position).generation())
     }
 
-    /// Takes a chosen request. Of several for one epoch, only the first has an effect.
+    /// Applies a chosen reconfiguration request. Of several for one epoch, only the first has an effect.
     pub fn apply(&mut self, entry: &Entry) {
         if self.state.reconfigure(entry.slot, entry.body.bytes()) && self.state.reach(entry.slot) {
             self.follow_state();
         }
     }
-    /// Takes the state of a snapshot.
+    /// Installs the membership state of a snapshot.
     pub fn install(&mut self, state: Members) {
         self.state = state;
         self.follow_state();
@@ -116,7 +120,7 @@ impl Replica {
     pub(super) fn others(&self) -> NodeSet {
         self.members().without(NodeSet::from_iter([self.me]))
     }
-    /// Whether the own log shows that this replica is a member. Until then it proposes nothing.
+    /// Whether the local log shows that this replica is a member. Until then it proposes nothing.
     pub(super) fn is_member(&self) -> bool {
         self.roles.current().lists(self.me, self.generation) && !self.roles.is_ahead_of_log()
     }
@@ -130,7 +134,8 @@ impl Replica {
         self.change.as_ref().filter(|it| it.batch.is_none()).and_then(|it| it.next.membership.as_deref())
     }
 
-    /// Why this replica would not propose an operator's request now. `refusal` is the core's own reason, if it has one.
+    /// Checks whether this replica would propose an operator's request now, and returns the resulting
+    /// configuration. `refusal` is the core's own reason to refuse, if it has one.
     pub(super) fn validate_reconfig(
         &self,
         request: &Batch,
@@ -165,13 +170,15 @@ impl Replica {
         Ok(next)
     }
 
-    /// Takes a request that has passed `validate_reconfig`. The core then asks all members for a sign of life.
+    /// Accepts a request that has passed `validate_reconfig`. The core then checks which members are alive by
+    /// asking them all for an answer.
     pub(super) fn begin_change(&mut self, batch: Batch, next: Configuration) {
         let (heard, expires) = (NodeSet::from_iter([self.me]), self.now.after(self.options.election_max * 2));
         self.change = Some(Box::new(Change { next, batch: Some(batch), heard, expires }));
     }
-    /// The request to propose now. A chosen change cannot be undone without its new voters, so a majority of them must have answered since
-    /// the request arrived. The host repeats a request that expires.
+    /// Returns the request to propose now, if any. A chosen change cannot be undone without its new voters,
+    /// so a majority of them must have answered since the request arrived. The node repeats a request that
+    /// expires.
     pub(super) fn take_change(&mut self) -> Option<Batch> {
         self.change.take_if(|change| change.batch.is_some() && change.expires <= self.now);
         let change = self.change.as_mut()?;

@@ -1,7 +1,8 @@
-//! Paxos (Lamport, "Paxos Made Simple", 2001, whose sections are cited), as two cores.
+//! Paxos (Lamport, "Paxos Made Simple", 2001), as two protocol cores. Section numbers in this module refer to
+//! that paper.
 //!
-//! [`Paxos`] has no leader: any replica runs both phases for each slot. In [`MultiPaxos`], a leader runs phase 1 once for all slots. Both
-//! are built from the same parts:
+//! [`Paxos`] has no leader: any replica runs both phases for each slot. In [`MultiPaxos`], a leader runs
+//! phase 1 once for all slots. Both are built from the same parts:
 //!
 //! - `Proposer`, [`Acceptor`], [`Learner`]: the three roles.
 //! - [`Replica`]: an acceptor and a learner with their log records and messages.
@@ -11,8 +12,10 @@
 //! - `recover`: a start from the log.
 //!
 //! # What waits for durability
-//! `Promise` and `Accepted` leave after the records that they report, also those that a replica sends to itself. `Prepare` and `Accept`
-//! leave at once. A proposer begins phase 2 only when its own promise is durable, so it never uses a ballot twice.
+//!
+//! `Promise` and `Accepted` are sent only after the records that they report are durable, even when a replica
+//! sends them to itself. `Prepare` and `Accept` are sent at once. A proposer begins phase 2 only when its own
+//! promise is durable, so it never uses a ballot twice.
 
 mod acceptor;
 mod catch_up;
@@ -49,7 +52,7 @@ fn entry_of(batch: Batch, stamp: Stamp, slot: Slot, ballot: Ballot, memory_mib_m
     Entry { term: ballot.term(), slot, stamp, kind, origin, sequence, min_pending, memory_mib_max, body }
 }
 
-/// Feeds a model checker what identifies a value.
+/// Hashes the fields that identify a value, for the model checker.
 fn hash_entry(entry: &Entry, to: &mut impl Hasher) {
     (entry.slot, entry.term, entry.origin, entry.sequence, entry.min_pending, entry.body.digest()).hash(to);
 }

@@ -1,4 +1,4 @@
-//! [`Proposer`]: both phases of one ballot (2.2), for one slot or for all slots from a first one on (3).
+//! [`Proposer`]: both phases of one ballot ("Paxos Made Simple", 2.2), for one slot or for all slots from a first one on (section 3).
 
 use super::hash_entry;
 use quorate_core::base::canary::{self, Canary};
@@ -23,7 +23,7 @@ struct Proposal {
 #[derive(Clone, Debug)]
 pub(crate) struct Proposer {
     ballot: Ballot,
-    /// The acceptors of its slots.
+    /// The acceptors of the proposer's slots.
     voters: NodeSet,
     /// The acceptors that have promised, and have reported all their values.
     promised: NodeSet,
@@ -31,9 +31,9 @@ pub(crate) struct Proposer {
     reported: SortedMap<Slot, (Ballot, Entry)>,
     /// The slot of `proposals[0]`.
     first: Slot,
-    /// The proposals that were not taken as chosen yet, in consecutive slots.
+    /// The proposals that `take_chosen` has not returned yet, in consecutive slots.
     proposals: VecDeque<Proposal>,
-    /// The size of their bodies.
+    /// The size of the bodies in `proposals`.
     bytes: usize,
 }
 
@@ -43,15 +43,14 @@ impl Proposer {
         let (promised, reported, proposals) = Default::default();
         Proposer { ballot, voters, promised, reported, first, proposals, bytes: 0 }
     }
-    /// Its ballot.
     pub fn ballot(&self) -> Ballot {
         self.ballot
     }
-    /// The acceptors of which it needs a majority.
+    /// The acceptors of which the proposer needs a majority.
     pub fn voters(&self) -> NodeSet {
         self.voters
     }
-    /// The slot of its next proposal.
+    /// The slot of the next proposal.
     pub fn next(&self) -> Slot {
         Slot(self.first.0 + self.proposals.len() as u64)
     }
@@ -64,7 +63,7 @@ impl Proposer {
         self.proposals.get(slot.0.checked_sub(self.first.0)? as usize).map(|proposal| &proposal.entry)
     }
 
-    /// Takes values that an acceptor has accepted in `ballot`.
+    /// Records values that an acceptor reports to have accepted in `ballot`.
     pub(super) fn report(&mut self, ballot: Ballot, entries: Vec<Entry>) {
         let next = self.next();
         for entry in entries.into_iter().filter(|entry| next <= entry.slot) {
@@ -75,15 +74,16 @@ impl Proposer {
             }
         }
     }
-    /// An acceptor has promised, and has reported all its values.
+    /// Records that an acceptor has promised, and has reported all its values.
     pub(super) fn on_promise(&mut self, from: NodeId) {
         self.promised.insert(from);
     }
-    /// Whether phase 2 may begin. The durable promise of the own acceptor keeps a restarted replica from using the ballot again.
+    /// Whether phase 2 may begin. It requires the durable promise of the local acceptor, which keeps a
+    /// restarted replica from using the ballot again.
     pub(super) fn is_prepared(&self, me: NodeId) -> bool {
         self.promised.contains(me) && is_majority(self.voters, self.promised)
     }
-    /// Leaves out the slots that are known to be chosen. Only in phase 1.
+    /// Skips the slots up to `commit`, which are known to be chosen. Call it only in phase 1.
     pub(super) fn skip_through(&mut self, commit: Slot) {
         assert!(self.proposals.is_empty());
         self.first = self.first.max(commit.next());
@@ -93,7 +93,7 @@ impl Proposer {
     pub(super) fn last_reported(&self) -> Option<Slot> {
         self.reported.last_key_value().map(|(slot, _)| *slot)
     }
-    /// Whether the value of the next proposal is bound by a report.
+    /// Whether an acceptor has reported a value for the next slot, which must then be proposed.
     pub(super) fn is_bound(&self) -> bool {
         self.reported.contains_key(&self.next())
     }
@@ -107,7 +107,8 @@ impl Proposer {
         self.proposals.push_back(Proposal { entry: entry.clone(), accepted: NodeSet::default() });
         entry
     }
-    /// An acceptor has accepted the slots `first..=last` in `ballot`. Ranges may arrive in any order.
+    /// Records that an acceptor has accepted the slots `first..=last` in `ballot`. Ranges may arrive in any
+    /// order.
     pub(super) fn on_accepted(&mut self, from: NodeId, ballot: Ballot, first: Slot, last: Slot) {
         if ballot != self.ballot && !canary::on(Canary::PaxosMixedBallots) {
             return;

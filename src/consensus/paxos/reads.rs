@@ -1,4 +1,4 @@
-//! [`Reads`]: linearizable reads that wait for answers to a round of questions. The reads of one burst share a round.
+//! [`Reads`]: linearizable reads that wait for a quorum's answers to a round of queries. The reads of one turn share a round.
 
 use crate::{Outbox, RefusalKind, Refused};
 use quorate_core::base::{Instant, NodeId, NodeSet, Slot};
@@ -8,14 +8,14 @@ use std::hash::{Hash, Hasher};
 /// One request for a read index.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Read {
-    /// The follower that asks the leader; `None` for this replica's host.
+    /// The follower that asks the leader, or `None` for a read of this node.
     pub from: Option<NodeId>,
-    /// The host's id, or the follower's round.
+    /// The id of `Input::Read`, or the follower's round.
     pub id: u64,
     /// The first round that began after the read arrived.
     round: u64,
     arrived: Instant,
-    /// Who has answered that round or a later one.
+    /// The replicas that have answered that round or a later one.
     pub answered: NodeSet,
     /// The highest slot in those answers.
     pub index: Slot,
@@ -25,7 +25,7 @@ pub(super) struct Read {
 pub(super) struct Reads {
     /// The newest round. It starts at a random number, so that answers to an earlier incarnation match none.
     round: u64,
-    /// By rising round.
+    /// The waiting reads, in ascending order of round.
     waiting: VecDeque<Read>,
 }
 
@@ -54,7 +54,8 @@ impl Reads {
         self.round += u64::from(is_needed);
         is_needed
     }
-    /// Counts an answer for the reads that lack enough. Further answers would only raise their index.
+    /// Counts an answer for the reads that do not have enough answers yet. Further answers would only raise
+    /// their index.
     pub fn answer(&mut self, from: NodeId, round: u64, slot: Slot, is_enough: impl Fn(NodeSet) -> bool) {
         let covered = self.waiting.iter_mut().take_while(|read| read.round <= round && round <= self.round);
         for read in covered.filter(|read| !is_enough(read.answered)) {
@@ -62,11 +63,11 @@ impl Reads {
             read.index = read.index.max(slot);
         }
     }
-    /// Takes the oldest read if it passes the test.
+    /// Removes and returns the oldest read if `is_ready` accepts it.
     pub fn take_if(&mut self, is_ready: impl FnOnce(&Read) -> bool) -> Option<Read> {
         if self.waiting.front().is_some_and(is_ready) { self.waiting.pop_front() } else { None }
     }
-    /// Refuses the reads that arrived at or before `until`. The hosts ask again.
+    /// Refuses the reads that arrived at or before `until`. Their nodes ask again.
     pub fn refuse(&mut self, until: Instant, out: &mut Outbox) {
         while let Some(read) = self.take_if(|read| read.arrived <= until) {
             if read.from.is_none() {

@@ -1,11 +1,11 @@
-//! A start from the newest snapshot and the log's records.
+//! Recovers a Paxos replica from its newest snapshot and its log records.
 //!
-//! No record cuts the log. Once a replica knows that a slot is chosen, that slot's newest record holds the chosen value, so the log can
-//! serve it to peers. The commit index costs no sync of its own, and can be a few slots behind after a restart. The replica then fetches
-//! those slots, or the group decides them again.
+//! No record truncates the log. Once a replica knows that a slot is chosen, that slot's newest record holds
+//! the chosen value, so the log can serve it to peers. The commit index costs no sync of its own, and can be
+//! a few slots behind after a restart. The replica then fetches those slots, or the group decides them again.
 //!
-//! If the snapshot is newer than the recorded commit index, the values below it may not be the chosen ones. Recovery raises the floor to
-//! the snapshot before it writes anything else.
+//! If the snapshot is newer than the recorded commit index, the logged values below it may not be the chosen
+//! ones. Recovery then compacts the log up to the snapshot before it writes anything else.
 
 use super::acceptor::{Acceptance, Acceptor};
 use super::learner::Learner;
@@ -17,20 +17,20 @@ use quorate_core::base::{Instant, NodeId, NodeSet, Prng, Slot, Ticket};
 use quorate_core::wire::paxos::Note;
 use quorate_core::wire::{Entry, Record};
 
-/// What a replica is made of.
+/// The parameters from which a replica is built.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// This replica's position.
+    /// This replica's node id.
     pub me: NodeId,
     /// The group's initial members. A replica that joins later is not among them.
     pub members: NodeSet,
-    /// Timeouts and limits, which mean what they mean in Raft.
+    /// Timeouts and limits, which have the same meaning as in Raft.
     pub options: Options,
-    /// Must differ between replicas and between incarnations.
+    /// The random seed. It must differ between replicas and between restarts.
     pub seed: u64,
     /// How many slots above its commit index a proposer may use. At least 1, and equal on all replicas for ever.
     pub alpha: u64,
-    /// The limit that a proposer puts into its entries; 0 for none.
+    /// The memory limit that a proposer puts into its entries; 0 for none.
     pub memory_mib_max: u32,
     /// The voter that should lead in `MultiPaxos`, counted from the lowest id.
     pub leader_offset: Option<usize>,
@@ -38,13 +38,14 @@ pub struct Setup {
     pub base: Base,
 }
 
-/// The state that a log's records add up to. It keeps no more values in memory than a running replica.
+/// The state that is built up while a log's records are replayed. It keeps no more values in memory than a
+/// running replica.
 #[derive(Clone, Debug)]
 pub struct Replay {
     options: Options,
     acceptor: Acceptor,
     learner: Learner,
-    /// The newest floor record.
+    /// The slot of the newest compaction record.
     compacted: Slot,
     /// The chosen changes of members.
     changes: Vec<Entry>,
@@ -57,7 +58,7 @@ impl Replay {
         Replay { options: options.clone(), acceptor, learner, compacted, changes }
     }
 
-    /// Takes the next record, in the order of writing.
+    /// Replays the next record, in the order of writing.
     pub fn record(&mut self, record: Record) -> Result<(), RecoveryError> {
         match record {
             Record::Paxos { note: Note::Promised { ballot }, .. } => {
@@ -84,7 +85,8 @@ impl Replay {
         Ok(())
     }
 
-    /// A missing value has left the log for a floor whose record may come later.
+    /// Advances the commit index. A missing value has been removed by a compaction whose record may come
+    /// later.
     fn commit_through(&mut self, commit: Slot) {
         while self.learner.commit() < commit {
             let slot = self.learner.commit().next();
@@ -130,7 +132,8 @@ impl Replica {
                 found: replay.learner.compacted().next(),
             });
         }
-        // The log's values below a newer snapshot may not be the chosen ones, and a later commit index would make them look so.
+        // The log's values below a newer snapshot may not be the chosen ones, and a later commit index would
+        // make them look chosen.
         if replay.learner.commit() < snapshot.slot {
             replay.skip_through(snapshot.slot);
         }

@@ -1,4 +1,4 @@
-//! The entries of both cores in the registry, and their answers to the node's questions.
+//! Registers Paxos and Multi-Paxos, and implements the capability traits through which a node uses them.
 
 use super::{MultiPaxos, Paxos, Replay, Replica, Setup};
 use crate::bft::Vote;
@@ -161,7 +161,8 @@ impl ext::Control for Paxos {
     fn trim_log(&mut self, through: Slot) {
         self.replica.trimmed = through;
     }
-    /// A slot that it leaves undecided would block the others for a back-off.
+    /// The replica first finishes its proposals, because a slot that it leaves undecided would block the
+    /// others until their back-off ends.
     fn is_drained(&self) -> bool {
         self.replica.is_draining && (self.proposers().next().is_none() || !self.is_connected())
     }

@@ -1,18 +1,24 @@
-//! [`Replica`]: what both cores share. It joins an acceptor and a learner to the log, the store and the peers.
+//! [`Replica`]: the part that Paxos and Multi-Paxos share. It connects an acceptor and a learner to the log, the store and the peers.
+//!
+//! Each log write has a *ticket*, an increasing number by which the log reports durability. *Alpha* is the
+//! number of slots above its commit index that a proposer may use.
 //!
 //! With default settings, memory is bounded as follows:
 //!
-//! - Accepted values above the commit index: 16,384 or 32 MiB. Beyond that: the acceptor drops an `Accept`, except for the first undecided
-//!   slot.
-//! - Chosen values: 4,096 or 16 MiB once applied; 16,384 or 32 MiB before. Beyond that: they are read back from the log.
-//! - Open proposals: alpha or 16 MiB. Beyond that: batches wait.
-//! - Waiting batches: 65,536 at a leader, 1,024 in `paxos`. Beyond that: `-OVERLOADED`.
-//! - Waiting rounds of reads: 16,384. Beyond that: the node asks again.
+//! - Accepted values above the commit index: 16,384 or 32 MiB. Beyond that, the acceptor drops an `Accept`,
+//!   except for the first undecided slot.
+//! - Chosen values: 4,096 or 16 MiB once applied; 16,384 or 32 MiB before. Beyond that, they are read back
+//!   from the log.
+//! - Open proposals: alpha or 16 MiB. Beyond that, batches wait.
+//! - Waiting batches: 65,536 at a leader, 1,024 in `paxos`. Beyond that, clients get `-OVERLOADED`.
+//! - Waiting rounds of reads: 16,384. Beyond that, the node asks again.
 //!
-//! After `Input::Links`, a group quiesces one second after its last request. In `paxos`, a replica stops its timer when it knows of no open
-//! slot and all linked members have its commit index. In `multi-paxos`, an idle leader marks its heartbeats, and each follower that has the
-//! whole log stops its timer and says so. A request, a lost link to the leader, or `Input::Lost` wakes a replica. A replica without a
-//! leader stops after one pre-vote if it has no linked majority, or if a member follows a leader that it cannot reach.
+//! After `Input::Links`, a group quiesces one second after its last request. In `paxos`, a replica stops its
+//! timer when it knows of no open slot and all connected members have its commit index. In `multi-paxos`, an
+//! idle leader marks its heartbeats, and each follower that has the whole log stops its timer and says so. A
+//! request, a lost link to the leader, or `Input::Lost` wakes a replica. A replica without a leader stops
+//! after one pre-vote if it is not connected to a majority, or if a member follows a leader that it cannot
+//! reach.
 
 use super::acceptor::{Acceptance, Acceptor};
 use super::catch_up::{CatchUp, Serving};
@@ -35,16 +41,16 @@ use std::time::Duration;
 /// No peer may name a ballot, slot or offset beyond this, so that sums cannot overflow.
 const NUMBER_MAX: u64 = 1 << 62;
 
-/// What a peer's messages have shown.
+/// A peer's state, according to its messages.
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
     pub id: NodeId,
     generation: u32,
-    /// `None` after messages to it were lost, because it may have restarted.
+    /// The peer's commit index. `None` after messages to the peer were lost, because it may have restarted.
     pub commit: Option<Slot>,
     pub recorded: Slot,
     pub heard: Instant,
-    /// What it is fetching from this replica.
+    /// The values or the snapshot that the peer is fetching from this replica.
     pub serving: Option<Box<Serving>>,
 }
 
@@ -68,21 +74,22 @@ pub struct Replica {
     pub(super) roles: Roles,
     pub(super) change: Option<Box<Change>>,
 
-    /// This replica's newest record, and the newest durable ticket of the shard.
+    /// The ticket of this replica's newest record, and the newest durable ticket of the shard.
     pub(super) written: Ticket,
     pub(super) durable: Ticket,
     /// The commit index in the newest durable `Note::Chosen` or snapshot.
     pub(super) recorded: Slot,
     /// The newest `Note::Chosen`, until it is durable.
     pub(super) recording: Option<(Ticket, Slot)>,
-    /// The log's floor is below the learner's, and must be raised before any other record.
+    /// Whether the log's compaction point is below the learner's, and must be raised before any other record
+    /// is written.
     pub(super) owes_compaction: bool,
-    /// The own acceptor's answers to the own proposer, each with the write that it waits for.
+    /// The local acceptor's answers to the local proposer, each with the ticket that it waits for.
     pub(super) loopback: VecDeque<(Ticket, Ballot, Kind)>,
 
     /// The nodes that have sent a message, members or not.
     pub(super) peers: Vec<Peer>,
-    /// `None` until the host allows quiescence.
+    /// The connected nodes. `None` until the driver reports them, which allows quiescence.
     pub(super) linked: Option<NodeSet>,
     pub(super) catch_up: CatchUp,
     pub(super) next_job: JobId,
@@ -93,11 +100,9 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Its acceptor.
     pub fn acceptor(&self) -> &Acceptor {
         &self.acceptor
     }
-    /// Its learner.
     #[cfg(test)]
     pub(crate) fn learner(&self) -> &Learner {
         &self.learner
@@ -135,7 +140,8 @@ impl Replica {
     pub(super) fn has_linked_majority(&self) -> bool {
         self.linked.is_none_or(|linked| is_majority(self.voters(), linked.or(NodeSet::from_iter([self.me]))))
     }
-    /// This replica and the peers that seem to be up. A host that reports links notices a silent peer itself.
+    /// Returns this replica and the peers that seem to be up. A driver that reports links detects silent
+    /// peers itself.
     pub(super) fn reachable(&self) -> NodeSet {
         let is_up = |peer: &&Peer| match self.linked {
             Some(linked) => linked.contains(peer.id),
@@ -146,7 +152,7 @@ impl Replica {
     pub(super) fn note_request(&mut self) {
         self.busy_until = self.now.after(QUIESCE_AFTER);
     }
-    /// Whether the acceptor and the learner wait for nothing, and the host allows quiescence.
+    /// Whether the acceptor and the learner wait for nothing, and the driver allows quiescence.
     pub(super) fn is_at_rest(&self) -> bool {
         self.linked.is_some()
             && self.busy_until <= self.now
@@ -190,11 +196,12 @@ impl Replica {
         } else if ticket <= self.durable {
             self.send(to, ballot, kind, out);
         } else {
-            // The gate needs rising tickets across the shard's groups.
+            // The queue of messages that wait for durability needs ascending tickets across all groups of the
+            // shard.
             out.send_after(out.last_ticket(), Target::One(to), self.message(ballot, kind));
         }
     }
-    /// The next answer of the own acceptor whose records are durable.
+    /// Returns the local acceptor's next answer whose records are durable.
     pub(super) fn take_loopback(&mut self) -> Option<Message> {
         self.loopback.front().filter(|(ticket, ..)| *ticket <= self.durable)?;
         self.loopback.pop_front().map(|(_, ballot, kind)| self.message(ballot, kind))
@@ -203,7 +210,7 @@ impl Replica {
         self.send(to, Ballot::ZERO, Kind::Status { wants_reply }, out);
     }
 
-    /// Notes what a message says of its sender. Returns false if the message is to be ignored.
+    /// Validates a message and records its sender's progress. Returns false if the message is to be ignored.
     fn admit(&mut self, from: NodeId, message: &Message, out: &mut Outbox) -> bool {
         if from == self.me || !(1..=NODES_MAX).contains(&usize::from(from.0)) {
             out.fault(from, FaultKind::NotMember);
@@ -267,14 +274,14 @@ impl Replica {
     pub(super) fn forget_commit(&mut self, id: NodeId) {
         self.peer_mut(id).into_iter().for_each(|peer| peer.commit = None);
     }
-    /// Begins every call.
+    /// Sets the time and writes a pending compaction record. Every `step` and `settle` begins with it.
     pub(super) fn begin(&mut self, now: Instant, out: &mut Outbox) {
         self.now = now;
         if std::mem::take(&mut self.owes_compaction) {
             self.log_compaction(out);
         }
     }
-    /// Ends every burst.
+    /// Delivers chosen values to the store and trims the cache. Every turn ends with it.
     pub(super) fn deliver(&mut self, out: &mut Outbox) {
         self.learner.deliver(&self.options, &mut self.next_job, out);
         self.learner.evict(&self.options, self.durable);
@@ -341,7 +348,7 @@ impl Replica {
     pub(super) fn next_accepted(&self) -> Option<Ballot> {
         self.acceptor.accepted(self.commit().next()).map(|(ballot, _)| ballot)
     }
-    /// The acceptor's value for the first undecided slot is the chosen one.
+    /// Commits the first undecided slot, whose accepted value is known to be the chosen one.
     pub(super) fn commit_next(&mut self, out: &mut Outbox) {
         let slot = self.commit().next();
         let Acceptance { entry, ticket, .. } = self.acceptor.take(slot).expect("the caller has checked it");
@@ -354,7 +361,7 @@ impl Replica {
         if epoch < self.roles.current().epoch {
             self.change = None;
         }
-        // Hosts and peers act on a change of members, so a restart must not forget it.
+        // Nodes and peers act on a change of members, so a restart must not forget it.
         if is_change || self.roles.boundary() == Some(slot) {
             self.record_commit(out);
         }
@@ -378,7 +385,7 @@ impl Replica {
         self.learner.check();
         assert!(self.recorded <= self.commit());
     }
-    /// Feeds a model checker all state but times, random numbers and absolute tickets.
+    /// Hashes the state for the model checker, except for times, random numbers and absolute tickets.
     pub(super) fn hash_state(&self, to: &mut impl Hasher) {
         let pending = |ticket: Ticket| ticket.0.saturating_sub(self.durable.0);
         self.acceptor.hash_state(to);
@@ -386,7 +393,7 @@ impl Replica {
         (pending(self.written), self.owes_compaction, self.roles.current().epoch, self.change.is_some())
             .hash(to);
         self.loopback.iter().for_each(|(ticket, ballot, _)| (pending(*ticket), ballot).hash(to));
-        // A peer's commit index matters only if it differs from the own one.
+        // A peer's commit index matters only if it differs from the local one.
         self.others().iter().for_each(|id| self.peer(id).and_then(|peer| peer.commit).hash(to));
         self.catch_up.hash_state(to);
     }

@@ -1,15 +1,16 @@
-//! A map by slot, for slots that nearly always follow each other: one is found by its distance from the newest, and searched for only
-//! behind a hole.
+//! A map from slots to values, optimised for consecutive slots. A lookup indexes by the distance from the
+//! newest slot, and falls back to a binary search only if there is a gap.
 
 use quorate_core::base::Slot;
 use std::collections::VecDeque;
 
-/// Invariant: slots rise. Values are boxed, so a liar who speaks of slots out of order has pointers moved and nothing else.
+/// Invariant: the slots ascend. Values are boxed, so a Byzantine replica that sends slots out of order causes
+/// only pointers to be moved.
 #[derive(Clone, Debug, Default)]
 pub(super) struct BySlot<T>(VecDeque<(Slot, Box<T>)>);
 
 impl<T: Default> BySlot<T> {
-    /// Where the slot stands, or would.
+    /// Returns the slot's index, or the index at which it would be inserted.
     fn position(&self, slot: Slot) -> Result<usize, usize> {
         let behind = self.0.back().and_then(|(newest, _)| newest.0.checked_sub(slot.0));
         let behind = behind.ok_or(self.0.len())?;
@@ -24,7 +25,7 @@ impl<T: Default> BySlot<T> {
     pub fn get_mut(&mut self, slot: Slot) -> Option<&mut T> {
         self.position(slot).ok().map(|at| &mut *self.0[at].1)
     }
-    /// The value, made if need be.
+    /// Returns the slot's value, inserting a default if there is none.
     pub fn at(&mut self, slot: Slot) -> &mut T {
         let at = self.position(slot).unwrap_or_else(|at| {
             self.0.insert(at, (slot, Box::default()));
@@ -32,7 +33,7 @@ impl<T: Default> BySlot<T> {
         });
         &mut self.0[at].1
     }
-    /// This slot and those above it, rising.
+    /// Iterates over `slot` and all higher slots, in ascending order.
     pub fn from(&self, slot: Slot) -> impl DoubleEndedIterator<Item = (Slot, &T)> {
         let (Ok(at) | Err(at)) = self.position(slot);
         self.0.range(at..).map(|(slot, value)| (*slot, &**value))
@@ -49,7 +50,7 @@ impl<T: Default> BySlot<T> {
     pub fn retain(&mut self, stays: impl Fn(Slot) -> bool) {
         self.0.retain(|(slot, _)| stays(*slot));
     }
-    /// Takes the oldest out, unless it lies above `slot`.
+    /// Removes and returns the oldest value, unless its slot is above `slot`.
     pub fn pop_upto(&mut self, slot: Slot) -> Option<Box<T>> {
         self.0.front().filter(|(oldest, _)| *oldest <= slot)?;
         self.0.pop_front().map(|(_, value)| value)
@@ -64,7 +65,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_sorted_map_whatever_holes_there_are(
+        fn behaves_like_a_sorted_map_with_any_gaps(
             steps in prop::collection::vec((0..4u8, prop_oneof![9 => 0..24u64, 1 => Just(u64::MAX)]), 0..64),
         ) {
             let (mut map, mut model) = (BySlot::<u32>::default(), BTreeMap::<Slot, u32>::new());

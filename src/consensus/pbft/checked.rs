@@ -1,5 +1,6 @@
-//! Signatures that were looked at before their turn: on the way here (`auth::SignatureVerifier`), or all of a pre-prepare's together. This
-//! replica believes what was seen, not whose key it was.
+//! Avoids verifying a signature twice in PBFT. Signatures are verified in advance, either before the message
+//! reaches the core (`auth::SignatureVerifier`) or as one batch per pre-prepare. The replica trusts the
+//! result, but checks for itself that the key belongs to the signer.
 
 use super::Pbft;
 use quorate_core::base::NodeId;
@@ -7,7 +8,8 @@ use quorate_core::crypto::{Signature, Signed};
 use quorate_core::wire::pbft::{self, Proposal};
 
 impl Pbft {
-    /// Whether `node` signed this. Where the key that counts now was found to have, nobody looks again.
+    /// Whether `node` signed `message`. Skips the verification if it was already done with the node's current
+    /// key.
     pub(super) fn has_signed(&self, node: NodeId, message: &[u8; 32], signature: &Signature) -> bool {
         self.is_checked(&(node, *message, *signature)) || self.keys.verify(node, message, signature)
     }
@@ -15,10 +17,11 @@ impl Pbft {
         let key = self.keys.listed(*node).filter(|_| !self.checks.is_empty());
         key.is_some_and(|key| self.checks.iter().any(|check| check.shows(key, message, signature)))
     }
-    /// Looks together at what the origins of these have signed, unless that was done on the way here.
+    /// Verifies the clients' signatures on these proposals as one batch, unless they were verified in
+    /// advance.
     pub(super) fn check_together(&mut self, proposals: &[Proposal]) {
         if proposals.len() < 2 {
-            // Most often: nothing is hashed twice for it.
+            // The common case. Batching would only hash the proposal twice.
             return;
         }
         let is_news = |proposal: &&Proposal| {
@@ -45,7 +48,7 @@ pub(super) mod tests {
     fn key(number: u8) -> SigningKey {
         SigningKey::from_entropy([number; 32])
     }
-    /// Member 1 of a group of two, whose keys have their numbers.
+    /// Member 1 of a group of two, in which member `n` has `key(n)`.
     pub fn replica() -> Pbft {
         let members = [1, 2].map(NodeId);
         let keys = Keyring::new(key(1), members.into_iter().zip([key(1).public(), key(2).public()]));
@@ -58,9 +61,9 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_was_seen_of_the_key_that_counts_is_not_looked_at_again() {
+    fn a_signature_verified_with_the_current_key_is_not_verified_again() {
         let mut replica = replica();
-        // It does not hold, so whoever looks again would notice.
+        // The signature is invalid, so verifying it again would fail.
         let (message, signature) = ([7; 32], Signature([7; 64]));
         for (by, is_believed) in [(3, false), (2, true)] {
             replica.checks = vec![Check::assumed(key(by).public(), message, signature)];
@@ -70,7 +73,7 @@ pub(super) mod tests {
         assert!(replica.has_signed(NodeId(2), &message, &key(2).sign(&message)), "nobody has looked");
     }
 
-    /// Batches of member 2 in the first slots, which are signed by these keys.
+    /// Batches of member 2 in the first three slots, signed with the given keys.
     fn proposals(signers: [u8; 3]) -> Vec<Proposal> {
         let origin = Origin { node: NodeId(2), lane: 0, boot: 1 };
         let proposal = |(slot, signer): (u64, u8)| {
@@ -85,7 +88,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn batches_that_come_together_are_looked_at_together_and_judged_like_single_ones() {
+    fn batch_verification_gives_the_same_results_as_single_verification() {
         for (signers, seen) in [([2, 2, 2], 3), ([2, 9, 2], 1), ([9, 2, 2], 0)] {
             let (mut replica, proposals) = (replica(), proposals(signers));
             replica.check_together(&proposals);

@@ -1,13 +1,14 @@
-//! Checkpoints: every K slots each replica says which state it has; equal words of a quorum make it stable, and what led there is
-//! forgotten (TOCS 2002, 4.3).
+//! PBFT checkpoints. Every K slots, each replica votes with the digest of its state. A quorum of matching
+//! votes makes the checkpoint stable, and the slots below it are discarded (TOCS 2002, 4.3).
 //!
-//! The slots of snapshots depend only on the log, so all replicas agree on them and `f + 1` can attest to each. Checkpoint messages name
-//! those slots, because a replica that was offline cannot compute them. Two snapshots are kept, so the next is taken only when the last is
-//! stable.
+//! Some checkpoints are also *snapshot slots*, at which the store (the state machine) may save its state to
+//! disk for transfer. These slots depend only on the log, so all replicas agree on them and `f + 1` can
+//! attest to each. Checkpoint messages mark them as `kept`, because a replica that was offline cannot compute
+//! them. Two snapshots are kept, so the next is taken only when the last is stable.
 
 use super::options::checkpoints_max;
 use super::slots::{Counted, Tally};
-use super::{NUMBER_MAX, Options, Pbft, Spoken};
+use super::{NUMBER_MAX, Options, OwnVote, Pbft};
 use crate::bft::spacing::{LONG_LIVED_MAX, Spacing, lifetime_end};
 use crate::bft::trail::Trail;
 use crate::{FaultKind, LogSpace, Outbox, Target};
@@ -18,45 +19,47 @@ use quorate_core::wire::Record;
 use quorate_core::wire::pbft::{Message, NULL, Note, Proof, Vote, signed_checkpoint};
 use std::hash::{Hash, Hasher};
 
-/// Stable own states at slots of snapshots that are remembered. One may be long in the making, but the store applies no more than the bytes
-/// of four others meanwhile ([`Options::beside_snapshot_max`]).
+/// How many stable snapshot slots are remembered. Saving a snapshot may take long, but meanwhile the store
+/// applies at most the bytes that would trigger four more ([`Options::beside_snapshot_max`]).
 const KEPT_MAX: usize = 16;
 /// The log is not kept for a peer that has been silent for this many status intervals.
 const SILENCE_MAX: u32 = 16;
 /// How many checkpoints the store may lag behind the replica.
 const ADOPTED_MAX: usize = 256;
 
-/// What is known of checkpoints.
 #[derive(Clone, Debug)]
 pub(super) struct Checkpoints {
-    /// The newest that is stable and that this replica has itself. Its state is on the own disk.
+    /// The newest stable checkpoint that this replica has reached itself. Its state is on the local disk.
     pub stable: Vote,
-    /// The one at the low water mark: `stable`, or a later one that is known to be certified and whose state is not here.
+    /// The checkpoint at the low watermark: `stable`, or a later certified one whose state this replica does
+    /// not have.
     pub low: Vote,
-    /// Own states from `stable` on: digest and stamp.
+    /// The digests and timestamps of this replica's own checkpoints, from `stable` on.
     own: SortedMap<Slot, (Digest, Stamp)>,
-    /// Digests that the store was asked for: the stamps of their slots.
+    /// The slots whose digests the store still owes, with their timestamps.
     asked: SortedMap<Slot, Stamp>,
     /// Digests that came from peers, and that the store has yet to confirm.
     adopted: SortedMap<Slot, Digest>,
-    /// Words about slots within the window.
+    /// The checkpoint votes for slots within the window.
     votes: SortedMap<Slot, Tally>,
-    /// The newest words of each about states that can be transferred, signed. Several, for whoever holds an older state may not have made
-    /// a snapshot of the newest.
+    /// Each peer's newest signed votes for snapshot slots. Several are kept, because a peer may hold an older
+    /// snapshot without having saved the newest.
     snapshots: SortedMap<NodeId, SortedMap<Slot, (Digest, HybridSignature)>>,
-    /// Signed words of others about the stable slot and those within the window: what convicts whoever says something else.
+    /// The peers' signed votes for the stable slot and for slots within the window. They prove a replica
+    /// faulty if it signs another digest.
     signed: SortedMap<Slot, SortedMap<NodeId, (Digest, HybridSignature)>>,
-    /// The newest slots of snapshots, and the own state at each once that is known.
+    /// The newest snapshot slots, each with this replica's state digest once it is known.
     kept: SortedMap<Slot, Option<Digest>>,
-    /// Bytes of the values that were executed since the last slot of a snapshot.
+    /// The bytes of the values executed since the last snapshot slot.
     pub bytes: u64,
-    /// A marker since then has asked for one.
+    /// A marker entry has requested a snapshot since the last snapshot slot.
     pub is_snapshot_due: bool,
-    /// What was signed of the own states with the present key: whoever asks again costs no signature.
+    /// This replica's signatures on its own checkpoints, made with its current key, so that a repeated
+    /// request costs no new signature.
     said: SortedMap<Vote, HybridSignature>,
-    /// The newest own snapshot on stable storage.
+    /// The slot of this replica's newest durable snapshot.
     pub snapshot: Slot,
-    /// The newest that the store was asked for.
+    /// The slot of the newest snapshot that the store was asked to save.
     pub asked_snapshot: Slot,
     /// The log's compaction index.
     pub compacted: Slot,
@@ -65,7 +68,8 @@ pub(super) struct Checkpoints {
 }
 
 impl Checkpoints {
-    /// None but the empty state, or those that were recovered, of a log that began at `compacted`.
+    /// Starts from the recovered checkpoint and snapshot, or from the empty state. `compacted` is the
+    /// recovered log's compaction point.
     pub fn new(stable: Vote, snapshot: Slot, compacted: Slot) -> Checkpoints {
         Checkpoints {
             stable,
@@ -82,7 +86,7 @@ impl Checkpoints {
             said: SortedMap::new(),
             snapshot,
             asked_snapshot: snapshot,
-            // Only at a snapshot: others are told that they can be given this state.
+            // Advance only to a snapshot, because peers are told that they can fetch this state.
             compacted: if snapshot <= stable.slot { snapshot } else { compacted },
             trail: Trail::default(),
             spacing: Spacing::default(),
@@ -99,7 +103,7 @@ impl Checkpoints {
             tally.hash_state(to);
         }
     }
-    /// The own states, for a view-change (C).
+    /// This replica's checkpoints: the set C of a view-change.
     pub fn all(&self) -> Vec<Vote> {
         let mut all: Vec<Vote> =
             self.own.iter().map(|(slot, (digest, _))| Vote { slot: *slot, digest: *digest }).collect();
@@ -112,24 +116,24 @@ impl Checkpoints {
     pub fn awaits_digest(&self) -> bool {
         !self.asked.is_empty()
     }
-    /// The own state at a slot.
+    /// This replica's state digest at `slot`.
     pub fn own(&self, slot: Slot) -> Option<Digest> {
         self.own.get(&slot).map(|(digest, _)| *digest)
     }
-    /// Forgets own states below the stable one.
+    /// Forgets the checkpoints below the stable one.
     pub fn trim(&mut self) {
         // A store that installs a snapshot skips the digests below it.
         self.asked = self.asked.split_off(&self.stable.slot);
         self.own = self.own.split_off(&self.stable.slot);
         self.signed = self.signed.split_off(&self.stable.slot);
     }
-    /// What `node` has signed for this slot, as far as that is remembered.
+    /// The vote that `node` has signed for `slot`, if it is still remembered.
     fn signed_vote(&self, node: NodeId, slot: Slot) -> Option<(Vote, HybridSignature)> {
         let within = self.signed.get(&slot).and_then(|votes| votes.get(&node));
         let known = within.or_else(|| self.snapshots.get(&node)?.get(&slot));
         known.map(|(digest, signature)| (Vote { slot, digest: *digest }, signature.clone()))
     }
-    /// An own state.
+    /// Records one of this replica's own checkpoints.
     pub fn know(&mut self, vote: Vote, timestamp: Stamp) {
         self.own.insert(vote.slot, (vote.digest, timestamp));
         if let Some(state) = self.kept.get_mut(&vote.slot) {
@@ -139,7 +143,7 @@ impl Checkpoints {
     pub fn stable_snapshot(&self) -> Slot {
         self.trail.snapshots.last().map_or(self.compacted, |(slot, ..)| *slot)
     }
-    /// Replicas may take a snapshot at this slot. `period` is `Options::snapshot_every`.
+    /// Marks `slot` as a snapshot slot. `period` is `Options::snapshot_every`.
     pub fn keep(&mut self, slot: Slot, period: u64) {
         self.trail.pending_bytes += std::mem::take(&mut self.bytes);
         self.is_snapshot_due = false;
@@ -150,12 +154,12 @@ impl Checkpoints {
             self.kept.retain(|slot, _| oldest <= *slot || Some(oldest) < lifetime_end(*slot, period));
         }
     }
-    /// Whether everybody makes a snapshot there, if it was not long ago.
+    /// Whether `slot` is a recent snapshot slot.
     pub fn keeps(&self, slot: Slot) -> bool {
         self.kept.contains_key(&slot)
     }
-    /// Who has said which state that can be transferred, above `slot`.
-    pub fn said_above(&self, slot: Slot) -> impl Iterator<Item = (Vote, NodeId)> {
+    /// The peers' votes for snapshot slots above `slot`.
+    pub fn votes_above(&self, slot: Slot) -> impl Iterator<Item = (Vote, NodeId)> {
         let of = move |(node, votes): (&NodeId, &SortedMap<Slot, (Digest, HybridSignature)>)| {
             let vote = |(slot, (digest, _)): (&Slot, &(Digest, HybridSignature))| Vote {
                 slot: *slot,
@@ -165,22 +169,23 @@ impl Checkpoints {
         };
         self.snapshots.iter().flat_map(of)
     }
-    /// Remembers a word about a state that can be transferred: as many of each as it vouches for. A snapshot may be long in the making.
-    fn remember(&mut self, node: NodeId, vote: Vote, signature: HybridSignature, said_max: usize) {
+    /// Remembers a peer's vote for a snapshot slot. Keeps the newest `announced_max` per peer, as many as a
+    /// correct replica may announce, because saving a snapshot can take long.
+    fn remember(&mut self, node: NodeId, vote: Vote, signature: HybridSignature, announced_max: usize) {
         let votes = self.snapshots.entry(node).or_default();
         votes.insert(vote.slot, (vote.digest, signature));
-        while said_max < votes.len() {
+        while announced_max < votes.len() {
             votes.pop_first();
         }
     }
-    /// Another epoch: only words of these count.
+    /// Forgets the last epoch's votes, except for the snapshot votes of `members`.
     pub fn retain(&mut self, members: NodeSet) {
         self.snapshots.retain(|node, _| members.contains(*node));
         self.signed.clear();
         self.votes.clear();
         self.said.clear();
     }
-    /// Own states above `slot` that are stable and of which snapshots were wanted.
+    /// This replica's stable checkpoints at snapshot slots above `slot`.
     pub fn kept(&self, slot: Slot) -> Vec<Vote> {
         let vote = |(slot, state): (&Slot, &Option<Digest>)| Some(Vote { slot: *slot, digest: (*state)? });
         self.kept.range(slot.next()..).filter_map(vote).filter(|vote| vote.slot <= self.stable.slot).collect()
@@ -199,15 +204,16 @@ impl Pbft {
             self.checkpoints.asked.insert(slot, self.stamp);
         }
         let keep = self.begin_snapshot(slot);
-        // A snapshot that was not whole when the last life ended is made now: others may have been told that it is there, and what an
-        // epoch begins with perhaps nobody else has.
+        // A snapshot that was incomplete at the last shutdown is saved now. Peers may have been told that it
+        // exists, and no other replica may have the state from which an epoch starts.
         let is_lost = keep && self.checkpoints.snapshot < slot && !canary::on(Canary::LostSnapshotStaysLost);
         if is_new || is_lost {
             self.delivery.ask(slot, keep);
         }
     }
 
-    /// Whether the store is to make a snapshot. At which slots snapshots are due follows from the log alone, so that `f + 1` vouch for each.
+    /// Whether the store must save a snapshot at `slot`. The snapshot slots follow from the log alone, so
+    /// that `f + 1` replicas can attest to each.
     fn begin_snapshot(&mut self, slot: Slot) -> bool {
         let Options { snapshot_every, snapshot_bytes, .. } = self.options;
         let ends_epoch = self.boundary() == Some(slot) || self.epochs.base.slot == slot;
@@ -219,7 +225,7 @@ impl Pbft {
         let may_skip = !is_long && self.log_space == LogSpace::Enough;
         let is_skipped = may_skip && spacing.skips(*snapshot, slot, snapshot_every, *bytes);
         self.checkpoints.keep(slot, snapshot_every);
-        // Two are kept, and of these one must be stable, or nobody could be given any.
+        // Two snapshots are kept. One of them must be stable, or no peer could fetch either.
         let is_made =
             ends_epoch || (!is_skipped && self.checkpoints.asked_snapshot <= self.checkpoints.stable.slot);
         if is_made {
@@ -228,7 +234,8 @@ impl Pbft {
         is_made
     }
 
-    /// The store's digest: the own word, said when it is on the disk.
+    /// Handles a state digest from the store. It becomes this replica's checkpoint vote, which is sent once
+    /// it is durable.
     pub(super) fn digested(&mut self, slot: Slot, digest: Digest, out: &mut Outbox) {
         if self.checkpoints.adopted.get(&slot).is_some_and(|adopted| *adopted != digest) {
             out.fault(self.me, FaultKind::StateDiverges { slot });
@@ -260,8 +267,8 @@ impl Pbft {
         let vote = Vote { slot, digest };
         self.checkpoints.know(vote, timestamp);
         let ticket = self.note_checkpoint(vote, false, out);
-        self.unspoken.push_back((ticket, Spoken::Checkpoint { vote }));
-        self.say_checkpoint(Target::Others, vote, out);
+        self.undurable_votes.push_back((ticket, OwnVote::Checkpoint { vote }));
+        self.send_checkpoint(Target::Others, vote, out);
         if vote == self.epochs.base {
             // A quorum of the last epoch has certified it.
             self.stabilize(vote, out);
@@ -276,27 +283,28 @@ impl Pbft {
         self.note(Note::Checkpoint { vote, stable, kept }, out)
     }
 
-    pub(super) fn say_checkpoint(&mut self, to: Target, vote: Vote, out: &mut Outbox) {
+    pub(super) fn send_checkpoint(&mut self, to: Target, vote: Vote, out: &mut Outbox) {
         let (signature, kept) = (self.sign_checkpoint(vote), self.checkpoints.keeps(vote.slot));
-        self.say(to, Message::checkpoint(vote, signature, kept), out);
+        self.send_logged(to, Message::checkpoint(vote, signature, kept), out);
     }
 
-    /// States that a replica may speak of.
-    fn said_max(&self) -> usize {
+    /// The maximum number of checkpoints that a replica may announce at a time.
+    fn announced_max(&self) -> usize {
         KEPT_MAX + LONG_LIVED_MAX + checkpoints_max(self.options.window, self.options.checkpoint_every)
     }
 
     fn sign_checkpoint(&mut self, vote: Vote) -> HybridSignature {
         let sign = || self.keys.sign_hybrid(&signed_checkpoint(self.group, &vote));
         let signature = self.checkpoints.said.entry(vote).or_insert_with(sign).clone();
-        // The oldest is the first that nobody can ask for any more.
-        if self.said_max() < self.checkpoints.said.len() {
+        // Drop the oldest, which peers stop asking for first.
+        if self.announced_max() < self.checkpoints.said.len() {
             self.checkpoints.said.pop_first();
         }
         signature
     }
 
-    /// A word about a state. `kept` is no part of what was signed: who lies there has its own word remembered or not.
+    /// Handles a peer's checkpoint vote. `kept` marks a snapshot slot and is not signed. A false value only
+    /// affects whether the sender's own vote is remembered.
     pub(super) fn on_checkpoint(
         &mut self,
         from: NodeId,
@@ -314,7 +322,8 @@ impl Pbft {
             return;
         }
         let known = self.checkpoints.signed_vote(from, vote.slot);
-        // What is not signed convicts nobody, so it is not listened to either; the same word again was checked before.
+        // A vote without a valid signature could not prove a fault, so it is ignored. A repeated vote has
+        // already been verified.
         let is_known = known.as_ref().is_some_and(|(before, _)| *before == vote);
         if !is_known && !self.keys.verify_hybrid(from, &signed_checkpoint(self.group, &vote), &signature) {
             // No fault: a checkpoint names no epoch, and a correct replica in another one may sign it with another key.
@@ -327,12 +336,12 @@ impl Pbft {
             return;
         }
         if is_within {
-            // A word that was known keeps the signature that was checked.
+            // A repeated vote keeps the signature that was verified.
             let votes = self.checkpoints.signed.entry(vote.slot).or_default();
             votes.entry(from).or_insert((vote.digest, signature.clone()));
         }
         if kept {
-            self.checkpoints.remember(from, vote, signature, self.said_max());
+            self.checkpoints.remember(from, vote, signature, self.announced_max());
         }
         if is_within && self.checkpoints.stable.slot < vote.slot {
             self.count_checkpoint(from, vote, out);
@@ -341,7 +350,8 @@ impl Pbft {
         self.check_checkpoint_votes(vote.slot, out);
     }
 
-    /// Who has signed another state than a quorum is convicted by that quorum's signatures.
+    /// Accuses each replica that has signed a different digest than a quorum. The quorum's signatures are the
+    /// proof.
     pub(super) fn check_checkpoint_votes(&mut self, slot: Slot, out: &mut Outbox) {
         let Some(votes) = self.checkpoints.signed.get(&slot) else { return };
         let own = self.checkpoints.own(slot);
@@ -378,7 +388,8 @@ impl Pbft {
         }
     }
 
-    /// Counts a word; equal ones of a quorum, the own among them, make the state stable.
+    /// Counts a checkpoint vote. A quorum of matching votes makes the checkpoint stable if this replica has
+    /// the same digest.
     pub(super) fn count_checkpoint(&mut self, node: NodeId, vote: Vote, out: &mut Outbox) {
         if vote.slot <= self.checkpoints.stable.slot {
             return;
@@ -405,17 +416,19 @@ impl Pbft {
 
     fn agreed_checkpoint(&mut self, vote: Vote, out: &mut Outbox) {
         match self.checkpoints.own(vote.slot) {
-            // The end of an epoch is stable once the next one is entered: its charter must be written first.
+            // An epoch's last checkpoint becomes stable only when the next epoch is entered, because the
+            // epoch certificate must be written first.
             Some(own) if own == vote.digest && self.boundary() == Some(vote.slot) => (),
             Some(own) if own == vote.digest => self.stabilize(vote, out),
-            // The own disk, memory or code is at fault: what others say is what they all have.
+            // A quorum agrees on another state, so this replica's disk, memory or code is at fault.
             Some(_) => out.fault(self.me, FaultKind::StateDiverges { slot: vote.slot }),
-            // Not there yet; counted again once it is.
+            // This replica has not reached the checkpoint. The votes are counted again when it does.
             None => (),
         }
     }
 
-    /// For a replica that catches up: a state that a correct replica calls stable was certified, though its certificate has gone.
+    /// Lets a lagging replica stabilise its checkpoints. A checkpoint that a correct peer reports as stable
+    /// was certified, even if the votes are no longer available.
     pub(super) fn follow_checkpoints(&mut self, out: &mut Outbox) {
         let attested = self.peers.attested_stable(self.quorum.weak());
         let attested = self.boundary().map_or(attested, |boundary| attested.min(boundary.prev()));
@@ -431,7 +444,7 @@ impl Pbft {
         }
     }
 
-    /// A checkpoint is known to be certified.
+    /// Raises the low watermark to a certified checkpoint.
     pub(super) fn raise_low(&mut self, vote: Vote) {
         if self.slots.low() < vote.slot {
             self.checkpoints.low = vote;
@@ -453,14 +466,14 @@ impl Pbft {
         self.lower_log(out);
     }
 
-    /// An own snapshot is on stable storage.
+    /// Records that a snapshot has become durable.
     pub(super) fn snapshotted(&mut self, slot: Slot, bytes: u64, out: &mut Outbox) {
         self.checkpoints.spacing.state_bytes = bytes;
         self.checkpoints.snapshot = self.checkpoints.snapshot.max(slot);
         self.lower_log(out);
     }
 
-    /// What a stable snapshot holds may leave the log.
+    /// Compacts the log up to a stable snapshot, if possible.
     fn lower_log(&mut self, out: &mut Outbox) {
         let (slowest, newest) = (self.slowest_peer(), self.checkpoints.stable_snapshot());
         let Checkpoints { snapshot, stable, trail, spacing, .. } = &mut self.checkpoints;
@@ -482,7 +495,8 @@ impl Pbft {
         lagging.map(|status| status.executed).min().filter(|_| self.log_space == LogSpace::Enough)
     }
 
-    /// The log may forget what lies at and below `slot`, but not which epoch this is.
+    /// Lets the log discard everything up to and including `slot`. The record of the current epoch is
+    /// rewritten first.
     pub(super) fn advance_compaction(&mut self, slot: Slot, stamp: Stamp, out: &mut Outbox) {
         self.checkpoints.compacted = slot;
         self.checkpoints.trail.snapshots.retain(|(snapshot, ..)| slot < *snapshot);
@@ -496,7 +510,8 @@ impl Pbft {
         self.checkpoints.signed_vote(node, slot).is_some()
     }
 
-    /// The newest own state that others can be given whole. After a restart it may be an older one, which is gone.
+    /// The slot of the newest snapshot that peers can fetch. After a restart, this may name an older snapshot
+    /// that has been deleted.
     pub(super) fn shippable(&self) -> Option<Slot> {
         let slot = self.checkpoints.snapshot.min(self.checkpoints.stable_snapshot());
         (slot != Slot::ZERO).then_some(slot)

@@ -1,12 +1,16 @@
-//! Batches of native clients for which no signature stands, but an authenticator: a tag for each replica (`Options::client_macs`;
-//! TOCS 2002, 5.2). The client gives it to the primary, which passes it on in its pre-prepare.
+//! Batches that a native client authenticates with one MAC per replica instead of a signature
+//! (`Options::client_macs`; TOCS 2002, 5.2). A native client speaks PBFT directly. It sends these MACs to the
+//! primary, which forwards them in its pre-prepare.
 //!
-//! What a tag proves, it proves to one replica. A backup therefore believes such a batch when its own tag holds, when the client has signed
-//! the same, or when `f + 1` replicas have accepted it, one of which is correct; until then it *doubts* the slot: it has no part in
-//! preparing it. A client whose tags convince the primary alone can so hold a slot up, and with it all that come after: the big-MAC attack
-//! (Clement and others, "Making Byzantine Fault Tolerant Systems Tolerate Byzantine Faults", NSDI 2009, 3). Whoever is seen to do it
-//! once must sign from then on, as everybody's second attempt is signed anyway, and a batch now and then. Nobody can say whether the client
-//! or the primary lied; a client that did not loses no more than the time of its signatures.
+//! A MAC convinces only one replica. So a backup accepts such a batch if its own MAC is valid, if the client
+//! has also signed the batch, or if `f + 1` replicas have accepted it, one of which is correct. Until then
+//! the backup *doubts* the slot, and sends no prepare for it.
+//!
+//! A client whose MACs convince only the primary can thus stall a slot and all later ones. This is the
+//! big-MAC attack (Clement and others, "Making Byzantine Fault Tolerant Systems Tolerate Byzantine Faults",
+//! NSDI 2009, 3). A client that causes this once must sign from then on. Clients sign every retry anyway, and
+//! an occasional batch. A replica cannot tell whether the client or the primary was at fault, but a correct
+//! client loses only the time that signing takes.
 
 use super::Pbft;
 use super::slots::Place;
@@ -18,20 +22,21 @@ use quorate_core::crypto::sign::OPERATOR;
 use quorate_core::wire::Batch;
 use quorate_core::wire::pbft::{Proposal, Vote, batch_of, signed_batch};
 
-/// Lanes of a client that are listened to without a signature: more than it has, and a bound for one that lies.
+/// How many request streams of one client are accepted without a signature. A correct client has fewer, and
+/// this bounds a Byzantine one.
 const LANES_MAX: u8 = 4;
 
-/// Whom this replica does not believe without a signature, and what it does not believe yet.
+/// The clients that must sign, and the slots that this replica doubts.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ClientMacs {
-    /// Clients whose tags have held the group up in this life of the replica.
+    /// The clients whose MACs have stalled the group since this replica started.
     must_sign: SortedSet<NodeId>,
-    /// Slots of this view whose batches this replica cannot believe yet.
+    /// The slots of this view whose batches this replica cannot authenticate yet.
     doubts: SortedSet<Slot>,
 }
 
 impl Pbft {
-    /// Whether nothing but a native client's tags can stand for this batch.
+    /// Whether this batch is authenticated only by a native client's MACs.
     pub(super) fn is_mac_only(&self, batch: &Batch) -> bool {
         self.options.client_macs && batch.origin.lane < LANES_MAX && self.is_unsigned(batch)
     }
@@ -44,26 +49,26 @@ impl Pbft {
             && self.keys.knows(client)
     }
 
-    /// Whether a native client must sign this batch before it is ordered. It is told so: its configuration may be older than this
-    /// replica's.
+    /// Whether a native client must sign this batch before it is ordered. The client is notified, because its
+    /// configuration may be older than this replica's.
     pub(super) fn wants_signature(&self, batch: &Batch) -> bool {
         let is_believed = self.is_mac_only(batch) && !self.must_sign(batch.origin.node);
         self.is_unsigned(batch) && !is_believed && !canary::on(Canary::ProposeUnchecked)
     }
 
-    /// Whether the primary may order what a client's tag alone vouches for here.
+    /// Whether the primary must not order this client's batches on the strength of a MAC alone.
     pub(super) fn must_sign(&self, client: NodeId) -> bool {
         self.client_macs.must_sign.contains(&client) && !canary::on(Canary::ProposeUnchecked)
     }
 
-    /// A batch came that its client has signed: a slot may wait for just this.
+    /// Rechecks all doubted slots after a signed batch has arrived, because one of them may hold that batch.
     pub(super) fn reconsider_all(&mut self, out: &mut Outbox) {
         for slot in self.client_macs.doubts.clone() {
             self.reconsider(slot, out);
         }
     }
 
-    /// Takes an assignment whose batch this replica cannot believe yet.
+    /// Stores an assignment whose batch this replica cannot authenticate yet.
     pub(super) fn doubt(&mut self, now: Instant, vote: Vote, proposal: Proposal, out: &mut Outbox) {
         self.slots.keep(vote, proposal, true);
         let place = self.slots.at(vote.slot);
@@ -73,17 +78,18 @@ impl Pbft {
         self.reconsider(vote.slot, out);
     }
 
-    /// Whether the client has signed the same, or it has no effect whoever made it.
+    /// Whether the client has also signed this batch, or the batch can have no effect regardless of who made
+    /// it.
     fn is_believed(&self, batch: &Batch) -> bool {
         self.requests.is_pending(batch) || self.requests.is_settled(batch)
     }
-    /// Whether it carries the client's tag for this replica.
+    /// Whether the batch carries a valid client MAC for this replica.
     pub(super) fn has_valid_mac(&self, batch: &Batch) -> bool {
         let said = || signed_batch(self.group, batch);
         batch.macs.of(self.me).is_some_and(|mac| self.keys.is_from(batch.origin.node, &said(), mac))
     }
 
-    /// Accepts a doubted assignment once there is reason to believe it.
+    /// Accepts a doubted assignment if its batch can now be trusted.
     pub(super) fn reconsider(&mut self, slot: Slot, out: &mut Outbox) {
         if !self.client_macs.doubts.contains(&slot) {
             return;
@@ -105,17 +111,17 @@ impl Pbft {
         }
     }
 
-    /// Who holds the group up by what only tags vouch for must sign: while a slot waits for its backups' belief, one above it has been
-    /// prepared.
+    /// Requires signatures from clients whose MAC-only batches stall the group: their slot still waits for
+    /// the backups, although a higher slot has been prepared.
     pub(super) fn suspect_mac_clients(&mut self, now: Instant) {
         let is_prepared = |place: &Place| place.p.is_some_and(|(_, view)| view == self.view);
         let highest = self.slots.iter().rev().find(|(_, place)| is_prepared(place)).map(|(slot, _)| slot);
         self.blame(now, |slot, _| highest.is_some_and(|highest| slot < highest));
     }
 
-    /// A view ends: whoever's tags were not believed in it must sign. What the primary says it has assigned, and nobody has brought
-    /// further, counts at the primary itself alone.
-    pub(super) fn leave_doubts(&mut self, now: Instant) {
+    /// At the end of a view, requires signatures from the clients whose slots are still doubted. The primary,
+    /// which has no doubts, counts all of its stalled MAC-only slots.
+    pub(super) fn clear_doubts(&mut self, now: Instant) {
         let is_primary = self.is_primary();
         self.blame(now, |_, place| place.doubted || is_primary);
         self.client_macs.doubts.clear();

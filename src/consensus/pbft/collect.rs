@@ -1,16 +1,19 @@
-//! Votes by way of a collector: each replica gives its votes to the primary, with a tag for every other one, and hears from it in one
-//! message what a quorum has voted. So a batch costs 5 n messages and not 2 n^2, at two more hops, and 3 n while all vote (`fast`). SBFT
-//! has collectors too, and convinces with threshold signatures (Golan Gueta and others, DSN 2019, V); tags do it at a thousandth of the cost
-//! (TOCS 2002, 5.2).
+//! Routes PBFT votes through the primary, which acts as their *collector*, to save messages in large groups.
+//! Each replica sends its votes to the primary, with a MAC for every other replica, and gets a quorum's votes
+//! back in one message. A batch then costs 5 n messages instead of 2 n^2, at the price of two more hops, and
+//! 3 n while all replicas vote (`fast`). SBFT has collectors too, and uses threshold signatures (Golan Gueta
+//! and others, DSN 2019, V). MACs do the job at a thousandth of the cost (TOCS 2002, 5.2).
 //!
-//! The collector is trusted with nothing. It can forge no vote, only keep some back, or get some whose tags are for a few alone; then slots
-//! stand still, everybody says where it stands, and is told what it lacks by all (`catch_up`). Where the collector's word does not come
-//! even later, and that several times, a replica wants its votes from their voters for a while, and whoever hears so sends them to it
-//! as well. A collector that is only slow is not held to have kept anything back: more messages would make it slower.
+//! The collector is not trusted. It cannot forge votes, but it can withhold them, or receive votes whose MACs
+//! are valid for only some replicas. Slots then stall, every replica sends its status, and all peers resend
+//! the votes that it lacks (`catch_up`). If the collector repeatedly fails to deliver those votes even late,
+//! a replica asks the voters to send to it directly for a while as well. A collector that is merely slow is
+//! not treated this way, because more messages would make it slower.
 //!
-//! A voter may give the collector no tags, or some that hold for nobody. So each member is told once the tags that are here make a quorum for
-//! it, and whom a voter's tag does not convince says so with where it stands: for a while it is told without that voter. Each says it for
-//! itself alone, so who says it falsely costs the others no more than its silence would: the fast path.
+//! A voter may give the collector no MACs, or invalid ones. So the collector sends to each member as soon as
+//! it has a quorum of MACs for that member. A member that finds a voter's MAC invalid reports this in its
+//! status, and for a while the collector builds that member's quorums without the voter. A report affects
+//! only its sender, so a false one costs the others no more than silence would: the fast path.
 
 use super::peers::PeerStatus;
 use super::slots::Place;
@@ -23,69 +26,74 @@ use quorate_core::crypto::Mac;
 use quorate_core::wire::pbft::{Certificate, Collected, MacVotes, Message, Phase, vote_mac_input};
 use std::time::Duration;
 
-/// Most tags in one message: 16 KiB.
+/// The maximum number of MACs in one message: 16 KiB.
 const MACS_MAX: usize = 1024;
-/// For so many slots a collector keeps ballots for those whom the first did not convince: 4 MiB among twenty.
+/// For how many slots a collector keeps the votes for members that still lack a quorum: 4 MiB with twenty
+/// replicas.
 const UNCONVINCED_MAX: usize = 512;
-/// So often within so long votes are missed before they are wanted directly: a link that comes up anew has lost some too.
+/// How often the collector's votes must be missing, and within what time, before a replica asks for direct
+/// votes. A single miss may be due to a reconnection.
 const MISSED_MAX: u32 = 3;
 const MISSED_WITHIN: Duration = Duration::from_secs(2);
-/// For so long votes are wanted directly, the first time; it doubles while that does not help for long.
+/// How long a replica asks for direct votes the first time. The period doubles if the collector soon fails
+/// again.
 const DIRECTLY: Duration = Duration::from_secs(1);
 const DIRECTLY_MAX: Duration = Duration::from_secs(16);
-/// So long after the last tag that did not hold, all voters have their chance again, and with them the fast path. Who is told without a
-/// voter cannot see that it has stopped; if it has not, finding out costs another standstill.
+/// How long after the last invalid MAC all voters are trusted again, which restores the fast path. A replica
+/// that gets no votes from a voter cannot see whether its MACs have become valid. If they have not, finding
+/// out costs another stall.
 const BAD_MAC_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What a voter gave the collector, of one slot.
+/// One vote that the collector has received, with its MACs.
 #[derive(Clone, Debug)]
-pub struct Kept {
-    /// The phase that the vote belongs to.
+pub struct CollectedVote {
     pub phase: Phase,
-    /// The replica that voted.
     pub from: NodeId,
     digest: Digest,
-    /// By place among the members.
+    /// One MAC per member, in the order of `Pbft::members`.
     macs: Box<[Mac]>,
 }
 
 impl Place {
-    /// Everybody's prepares, for the member at a place. Its own is among them, as in no quorum's: that tells the two apart.
+    /// The prepares of all backups, for the member at index `at`. They include that member's own prepare,
+    /// which distinguishes this certificate from a mere quorum's.
     fn certificate_of_all(&self, vote: Vote, at: usize) -> Certificate {
         let mut macs: Vec<_> =
             self.mac_votes_for(Phase::Prepare, vote).map(|kept| (kept.from, kept.macs[at])).collect();
         macs.arrange_by_key(|(node, _)| *node);
         Certificate { vote, macs }
     }
-    fn mac_votes_for(&self, phase: Phase, vote: Vote) -> impl Iterator<Item = &Kept> {
+    fn mac_votes_for(&self, phase: Phase, vote: Vote) -> impl Iterator<Item = &CollectedVote> {
         self.mac_votes.iter().filter(move |kept| (kept.phase, kept.digest) == (phase, vote.digest))
     }
 }
 
-/// What a replica knows of its collector, or does as one.
+/// A backup's observations of the collector, and the collector's own state.
 #[derive(Clone, Debug)]
 pub(super) struct Collecting {
-    /// While primary: what a quorum has voted, to be passed on when the burst ends.
+    /// While primary: the votes that have reached a quorum, to be forwarded at the end of the turn.
     pub passes_on: Vec<(Phase, Vote)>,
-    /// While primary: what a quorum has voted, and who needs other votes than those that were passed on to believe it.
+    /// While primary: for each slot and phase with a quorum, the members for which the forwarded votes did
+    /// not yet make a quorum.
     unconvinced: SortedMap<(Slot, Phase), NodeSet>,
-    /// Slots of which the votes that are being counted have made a quorum.
+    /// The slots that have reached a quorum through the votes now being counted.
     agreed: Vec<(Slot, Phase)>,
-    /// What a quorum has said to this replica itself, and since when the collector owes the same.
+    /// The quorums that this replica got directly from the voters, and since when the collector has owed the
+    /// same votes.
     owed: SortedMap<(Slot, Phase), Instant>,
-    /// How often it was looked for in vain, and when first.
+    /// How often the collector's votes were overdue, and when that first happened.
     missed: u32,
     missed_since: Instant,
     timeout: ViewTimeout,
-    /// Voters whose votes, as this collector passed them on, had no tag that holds here.
+    /// The voters whose MACs for this replica were invalid, as forwarded by the current collector.
     pub bad_macs: NodeSet,
     bad_mac_at: Instant,
-    /// Until when votes are wanted from their voters.
+    /// Until when this replica asks for direct votes.
     until: Option<Instant>,
 }
 
 impl Collecting {
-    /// The collector has its chance.
+    /// Starts out relying on the collector.
     pub fn new(now: Instant) -> Collecting {
         let timeout = ViewTimeout::new(now, DIRECTLY, DIRECTLY_MAX);
         let (passes_on, agreed, owed, until) = (Vec::new(), Vec::new(), SortedMap::new(), None);
@@ -103,18 +111,19 @@ impl Collecting {
             until,
         }
     }
-    /// Another view has another collector, which has its chance.
+    /// Resets the state, because the next view has another collector.
     pub fn leave_view(&mut self) {
         self.passes_on.clear();
         self.unconvinced.clear();
         self.owed.clear();
         (self.missed, self.until, self.bad_macs) = (0, None, NodeSet::default());
     }
-    /// Whether votes are wanted from their voters.
+    /// Whether this replica asks the voters to send their votes directly.
     pub fn wants_directly(&self) -> bool {
         self.until.is_some()
     }
-    /// Looks for what is owed for longer than `late`, and decides anew from whom votes are wanted.
+    /// Looks for votes that the collector has owed for longer than `late`, and decides whether to ask for
+    /// direct votes.
     pub fn check_overdue(&mut self, now: Instant, late: Duration) {
         if BAD_MAC_TIMEOUT <= now.since(self.bad_mac_at) {
             self.bad_macs = NodeSet::default();
@@ -145,27 +154,28 @@ impl Pbft {
         self.options.collect_from <= self.members.len()
     }
 
-    /// Whether this replica is given the others' votes to pass them on.
+    /// Whether this replica receives the others' votes in order to forward them.
     pub(super) fn is_collector(&self) -> bool {
         self.collects_votes() && self.is_primary()
     }
 
-    /// Whether somebody says that what this view's collector passes on is not enough for it. It will not hear that all have voted, and needs
-    /// commits.
+    /// Whether a peer reports that the votes from this view's collector are not enough for it. That peer will
+    /// not learn that all replicas have voted, so it needs commits.
     pub(super) fn is_collector_doubted(&self) -> bool {
         let doubts =
             |status: PeerStatus| status.view == self.view && (status.directly || !status.bad_macs.is_empty());
         self.collects_votes() && self.peers.statuses().any(|(_, status)| doubts(status))
     }
 
-    /// Whether others can come to know that all have accepted this. A collector needs everybody's tags for that.
+    /// Whether the other replicas can learn that all have accepted this value. A collector needs every
+    /// backup's MACs to show that.
     pub(super) fn can_show_all(&self, vote: Vote) -> bool {
         let mac_votes =
             || self.slots.get(vote.slot).map_or(0, |place| place.mac_votes_for(Phase::Prepare, vote).count());
         !self.is_collector() || mac_votes() + 1 == self.members.len() || canary::on(Canary::FastWithoutTags)
     }
 
-    /// Says own votes: to the collector, or to everybody.
+    /// Sends this replica's votes to the collector, or to all peers.
     pub(super) fn vote(&self, phase: Phase, votes: &[Vote], out: &mut Outbox) {
         let view = self.view;
         let direct = |votes: &[Vote]| match phase {
@@ -173,27 +183,29 @@ impl Pbft {
             Phase::Commit => Message::Commit { view, votes: votes.to_vec() },
         };
         if !self.collects_votes() {
-            return votes.chunks(MACS_MAX).for_each(|some| self.say(Target::Others, direct(some), out));
+            return votes
+                .chunks(MACS_MAX)
+                .for_each(|some| self.send_logged(Target::Others, direct(some), out));
         }
         let (primary, is_backup) = (self.primary(), !self.is_primary());
         for node in self.others().filter(|node| *node != primary && self.peers.wants_directly(*node)) {
-            votes.chunks(MACS_MAX).for_each(|some| self.say(Target::One(node), direct(some), out));
+            votes.chunks(MACS_MAX).for_each(|some| self.send_logged(Target::One(node), direct(some), out));
         }
-        // A primary's own go with what it passes on.
+        // The primary's own votes travel with those that it forwards.
         for some in votes.chunks((MACS_MAX / self.members.len()).max(1)).filter(|_| is_backup) {
             let macs = some.iter().flat_map(|vote| self.macs(phase, vote)).collect();
             let mac_votes = MacVotes { phase, view, votes: some.to_vec(), macs };
-            self.say(Target::One(primary), Message::MacVotes(mac_votes), out);
+            self.send_logged(Target::One(primary), Message::MacVotes(mac_votes), out);
         }
     }
 
-    /// The own vote's tags, one for each member.
+    /// The MACs of this replica's vote, one for each member.
     fn macs(&self, phase: Phase, vote: &Vote) -> impl Iterator<Item = Mac> {
         let bytes = vote_mac_input(self.group, phase, self.view, vote);
         self.members.iter().map(move |node| self.keys.mac(*node, &bytes).unwrap_or_default())
     }
 
-    /// Counts a voter's ballot, and keeps its tags for the others.
+    /// Counts a voter's votes, and keeps their MACs for the other members.
     pub(super) fn on_mac_votes(&mut self, now: Instant, from: NodeId, mac_votes: MacVotes, out: &mut Outbox) {
         let MacVotes { phase, view, votes, macs } = mac_votes;
         let n = self.members.len();
@@ -208,24 +220,26 @@ impl Pbft {
         if view == self.view && self.is_collector() {
             for (vote, macs) in votes.iter().zip(macs.chunks(n)) {
                 if self.slots.contains(vote.slot) && self.wants_mac_vote(phase, *vote) {
-                    let kept = Kept { phase, from, digest: vote.digest, macs: macs.into() };
+                    let kept = CollectedVote { phase, from, digest: vote.digest, macs: macs.into() };
                     self.slots.at(vote.slot).keep_mac_vote(kept);
-                    self.convince(phase, *vote);
+                    self.forward_again(phase, *vote);
                 }
             }
         }
         self.on_votes(now, from, phase, view, &votes, out);
     }
 
-    /// Those beyond a quorum are too late to be passed on, unless that has not been yet or did not convince everybody.
+    /// Whether the collector still needs the MACs of this vote. After a quorum, it does only if it has not
+    /// yet forwarded the votes or some member still lacks a quorum.
     fn wants_mac_vote(&mut self, phase: Phase, vote: Vote) -> bool {
         !self.slots.at(vote.slot).has_counted(phase)
             || self.collecting.passes_on.contains(&(phase, vote))
             || self.collecting.unconvinced.contains_key(&(vote.slot, phase))
     }
 
-    /// There is a vote more for those who are not convinced yet.
-    pub(super) fn convince(&mut self, phase: Phase, vote: Vote) {
+    /// Schedules the slot's votes to be forwarded again after a new vote has arrived, if some members still
+    /// lack a quorum.
+    pub(super) fn forward_again(&mut self, phase: Phase, vote: Vote) {
         let assigned = self.slots.get(vote.slot).and_then(|place| place.assigned);
         if self.collecting.unconvinced.contains_key(&(vote.slot, phase))
             && assigned == Some(vote.digest)
@@ -235,7 +249,8 @@ impl Pbft {
         }
     }
 
-    /// Votes from their voter. The collector owes those that make a quorum without it.
+    /// Counts votes that came directly from their voter. If they complete a quorum, the collector is noted as
+    /// owing that quorum.
     pub(super) fn on_votes(
         &mut self,
         now: Instant,
@@ -252,8 +267,9 @@ impl Pbft {
         }
     }
 
-    /// What a quorum has voted, as the primary passes it on. A vote without its voter's tag counts for nothing, and is held against nobody:
-    /// either of the two may have spoilt it. The primary is told of it.
+    /// Handles the votes that the collector has forwarded. A vote with an invalid MAC is ignored. It is not
+    /// reported as a fault, because either the voter or the collector may have corrupted it. The next status
+    /// tells the collector about it.
     pub(super) fn on_collected(
         &mut self,
         now: Instant,
@@ -262,7 +278,7 @@ impl Pbft {
         out: &mut Outbox,
     ) {
         let Collected { phase, view, certificates } = collected;
-        // The MACs in it have classical keys.
+        // The MACs in the message use classical keys, so post-quantum groups ignore it.
         if view != self.view || !self.active || from != self.primary() || self.options.post_quantum {
             return;
         }
@@ -284,12 +300,13 @@ impl Pbft {
                     self.collecting.bad_mac_at = now;
                 }
             }
-            // A collector passes on prepares only once its own is durable, which an early pre-prepare has not said.
+            // A collector forwards prepares only once its own is durable, so the message counts as its
+            // prepare. An early pre-prepare does not.
             if phase == Phase::Prepare {
                 voters.insert(from);
             }
             self.count_vote(now, voters, phase, vote, out);
-            // This replica's own word and the primary's need no tag.
+            // This replica's own vote and the primary's need no MAC.
             voters.extend([self.me, from]);
             if strong <= voters.len() {
                 self.collecting.owed.remove(&(vote.slot, phase));
@@ -298,16 +315,17 @@ impl Pbft {
         self.collecting.timeout.succeed(now);
     }
 
-    /// A quorum's votes have been counted here: whoever gave them to this replica alone relies on it to pass them on.
+    /// Records that a slot has reached a quorum here. A collector must forward the votes, because the voters
+    /// sent them to it alone.
     pub(super) fn counted(&mut self, phase: Phase, vote: Vote) {
         self.collecting.agreed.push((vote.slot, phase));
-        // What all had accepted was passed on then.
+        // The votes of a unanimous slot were already forwarded when it was decided.
         if self.is_collector() && self.slots.get(vote.slot).is_some_and(|place| !place.by_all) {
             self.collecting.passes_on.push((phase, vote));
         }
     }
 
-    /// Ends the burst: tells everybody in one message a phase what a quorum has voted.
+    /// At the end of the turn, forwards the quorums of votes to every member, in one message per phase.
     pub(super) fn pass_on(&mut self, now: Instant, out: &mut Outbox) {
         self.collecting.agreed.clear();
         if self.collecting.passes_on.is_empty() {
@@ -318,7 +336,8 @@ impl Pbft {
         let awaited = self.awaited_of_collector(&all);
         for phase in [Phase::Prepare, Phase::Commit] {
             let votes: Vec<Vote> = all.iter().filter(|(of, _)| *of == phase).map(|(_, vote)| *vote).collect();
-            let mut unconvinced: Vec<NodeSet> = votes.iter().map(|vote| self.hearers(phase, *vote)).collect();
+            let mut unconvinced: Vec<NodeSet> =
+                votes.iter().map(|vote| self.members_without_quorum(phase, *vote)).collect();
             for (at, node) in self.members.iter().enumerate() {
                 let mut certificates = Vec::new();
                 for (vote, unconvinced) in votes.iter().zip(&mut unconvinced) {
@@ -326,7 +345,8 @@ impl Pbft {
                         && let Some(certificate) = self.certificate(phase, *vote, at, *node)
                     {
                         unconvinced.remove(*node);
-                        // Without anybody's tag it is still the collector's prepare, which is all that two of three need.
+                        // Send even a certificate without MACs. It still counts as the collector's prepare,
+                        // which is enough for a quorum of two out of three.
                         certificates.push(certificate);
                     }
                 }
@@ -343,13 +363,14 @@ impl Pbft {
         }
     }
 
-    /// Who has yet to be convinced of what a quorum has voted.
-    fn hearers(&self, phase: Phase, vote: Vote) -> NodeSet {
+    /// The members that have not yet been sent a quorum of these votes.
+    fn members_without_quorum(&self, phase: Phase, vote: Vote) -> NodeSet {
         let unconvinced = self.collecting.unconvinced.get(&(vote.slot, phase));
         unconvinced.copied().unwrap_or_else(|| self.others().collect())
     }
 
-    /// Keeps a slot's ballots for these, if there are any.
+    /// Keeps a slot's votes for the members that still lack a quorum, or frees them if there are no such
+    /// members.
     fn keep_for(&mut self, unconvinced: NodeSet, phase: Phase, slot: Slot) {
         let all = &mut self.collecting.unconvinced;
         let over = if unconvinced.is_empty() {
@@ -366,8 +387,9 @@ impl Pbft {
         }
     }
 
-    /// Who has voted for it, for the member at a place. `None` while that makes no quorum there: some have voted without tags, or with such
-    /// as do not hold for it.
+    /// Builds the certificate for the member `to`, whose index is `at`. Returns `None` while it would not
+    /// make a quorum there, because some votes came without MACs or with MACs that are invalid for that
+    /// member.
     fn certificate(&self, phase: Phase, vote: Vote, at: usize, to: NodeId) -> Option<Certificate> {
         let place = self.slots.get(vote.slot)?;
         if place.by_all {
@@ -376,7 +398,7 @@ impl Pbft {
         let bad_macs = self.peers.bad_macs_for(to, self.view);
         let kept =
             place.mac_votes_for(phase, vote).filter(|kept| kept.from != to && !bad_macs.contains(kept.from));
-        // The primary's own prepare needs no tag.
+        // The primary's own prepare needs no MAC.
         let (has_voted, votes) = match phase {
             Phase::Prepare => (self.primary_accepts(vote.slot), &place.prepares),
             Phase::Commit => (place.commits.has(self.me), &place.commits),

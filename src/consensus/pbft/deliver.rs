@@ -1,7 +1,8 @@
-//! What is executed, on its way to the store: in order, and with no more bytes at a time than memory is meant for.
+//! Hands the entries that PBFT has executed to the store (the state machine), in order and within a memory
+//! budget.
 //!
-//! After a start the log alone has most of it. That is read back in pieces while the store applies what came before, and what is executed
-//! meanwhile waits behind it.
+//! After a restart, most of their bodies are only in the log. They are read back in portions while the store
+//! applies earlier entries, and newly executed entries queue behind them.
 
 use super::Pbft;
 use crate::{Fetch, Fetched, Outbox};
@@ -9,17 +10,17 @@ use quorate_core::base::{Digest, Instant, Slot};
 use quorate_core::wire::{Entry, EntryKind, pbft};
 use std::collections::VecDeque;
 
-/// Most values that are read back at a time.
+/// The maximum number of values in one read from the log.
 const READ_ENTRIES_MAX: usize = 1024;
-/// Most bytes of their bodies, but at least one value.
+/// The maximum size of their bodies, in bytes. At least one value is always read.
 const READ_BYTES_MAX: usize = 1 << 20;
 
-/// Something for the store.
+/// An item in the queue for the store.
 #[derive(Clone, Debug)]
 enum Due {
-    /// An entry. While the log alone has its body, the digest of the value that has it.
+    /// An entry to apply. While its body is only in the log, `stored` is the digest of the complete value.
     Entry { entry: Entry, stored: Option<Digest> },
-    /// The state's digest is wanted, and perhaps a snapshot.
+    /// A request for the state's digest, and for a snapshot if `keep` is set.
     Digest { slot: Slot, keep: bool },
 }
 
@@ -27,17 +28,18 @@ enum Due {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Delivery {
     due: VecDeque<Due>,
-    /// Of the bodies of `due` that are in memory.
+    /// The total size of the bodies in `due` that are in memory.
     due_bytes: usize,
-    /// Handed over and not applied yet: slots, which rise, and how long their bodies are.
+    /// The slots and body lengths of the entries that were handed over but not yet applied, in ascending
+    /// order.
     given: VecDeque<(Slot, usize)>,
     /// The sum of the lengths in `given`, in bytes.
     given_bytes: usize,
-    /// Up to where the store has come.
+    /// The last slot that the store has applied.
     applied: Slot,
     /// The entries up to here reach the store by another way (`recover::takeover`), and are not handed over.
     pub skipped: Slot,
-    /// When execution last waited for it.
+    /// When execution last had to wait for the store.
     pub lagged_at: Instant,
 }
 
@@ -45,28 +47,29 @@ impl Due {
     fn is_here(&self) -> bool {
         !matches!(self, Due::Entry { stored: Some(_), .. })
     }
-    /// Bytes of the body that is here.
+    /// The size of the body, if it is in memory.
     fn bytes(&self) -> usize {
         if let Due::Entry { entry, .. } = self { entry.body.len() } else { 0 }
     }
 }
 
 impl Delivery {
-    /// The next slot's entry. If the log alone has its body, `stored` is the digest of the value that has it.
+    /// Queues the next slot's entry. If its body is only in the log, `stored` is the digest of the complete
+    /// value.
     pub fn push(&mut self, entry: Entry, stored: Option<Digest>) {
         if entry.slot <= self.skipped {
             return;
         }
-        // What carries a stamp alone has none.
+        // An entry that carries only a timestamp has no body to read.
         let stored = stored.filter(|_| entry.kind == EntryKind::Batch);
         self.due_bytes += entry.body.len();
         self.due.push_back(Due::Entry { entry, stored });
     }
-    /// The state's digest is wanted after the newest entry, and perhaps a snapshot.
+    /// Queues a request for the state's digest after the newest entry, and for a snapshot if `keep` is set.
     pub fn ask(&mut self, slot: Slot, keep: bool) {
         self.due.push_back(Due::Digest { slot, keep });
     }
-    /// The store has come to `slot`.
+    /// Records that the store has applied everything up to `slot`.
     pub fn applied(&mut self, slot: Slot) {
         self.applied = self.applied.max(slot);
         while self.given.front().is_some_and(|(first, _)| *first <= slot) {
@@ -82,12 +85,12 @@ impl Delivery {
         self.due.shrink_to_fit();
         self.given.shrink_to_fit();
     }
-    /// The store has a state that came whole, of a slot above all that is due.
+    /// Empties the queue after the store has installed a snapshot that covers all of it.
     pub fn clear(&mut self) {
         let Delivery { applied, skipped, lagged_at, .. } = *self;
         *self = Delivery { applied, skipped, lagged_at, ..Delivery::default() };
     }
-    /// What the log has given back, if it is next.
+    /// Supplies the body of the first queued entry, if `read` is that entry.
     fn fill(&mut self, read: Entry) {
         if let Some(Due::Entry { entry, stored }) = self.due.front_mut()
             && entry.slot == read.slot
@@ -98,14 +101,14 @@ impl Delivery {
             entry.body = read.body;
         }
     }
-    /// Gives the store what is here and next.
+    /// Gives the store the queued items up to the first whose body is not in memory.
     fn hand_over(&mut self, out: &mut Outbox) {
         while self.due.front().is_some_and(Due::is_here) {
             match self.due.pop_front() {
                 Some(Due::Entry { entry, .. }) => {
                     let bytes = entry.body.len();
                     self.due_bytes -= bytes;
-                    // The store passes over what a state that came whole has brought it.
+                    // The store skips entries that an installed snapshot already covers.
                     if self.applied < entry.slot {
                         self.given.push_back((entry.slot, bytes));
                         self.given_bytes += bytes;
@@ -126,24 +129,26 @@ impl Delivery {
 }
 
 impl Pbft {
-    /// Whether more may be executed: as much may be on its way to the store as stays in memory for others.
+    /// Whether more slots may be executed. The bytes on their way to the store have the same limit as the
+    /// cache of values for peers.
     pub(super) fn may_execute(&self) -> bool {
         self.delivery.due_bytes + self.delivery.given_bytes <= self.options.cache_bytes_max
     }
 
-    /// Nobody else is to blame for what waits for the own store.
-    pub(super) fn heed_store(&mut self, now: Instant) {
+    /// Restarts the stall timers while execution waits for the local store, so that no peer is blamed for the
+    /// delay.
+    pub(super) fn excuse_store_lag(&mut self, now: Instant) {
         if !self.may_execute() {
             (self.delivery.lagged_at, self.peers.executed_at) = (now, now);
         }
     }
 
-    /// Hands over what is next, and asks the log for what it alone has.
+    /// Hands over the next entries, and starts reading the bodies that are only in the log.
     pub(super) fn deliver(&mut self, out: &mut Outbox) {
         self.delivery.hand_over(out);
         let Some(Due::Entry { entry, .. }) = self.delivery.due.front() else { return };
         let (from, me, bytes_max) = (entry.slot, self.me, self.options.cache_bytes_max);
-        // What waits behind it does not count, for that cannot go before.
+        // Queued bytes do not count towards the limit, because they cannot be handed over before this entry.
         if self.delivery.given_bytes <= bytes_max && self.reading.values().all(|(to, _)| *to != me) {
             let entries = self.delivery.due.iter().filter(|due| matches!(due, Due::Entry { .. }));
             let count = entries.take(READ_ENTRIES_MAX).take_while(|due| !due.is_here()).count();
@@ -153,8 +158,8 @@ impl Pbft {
         }
     }
 
-    /// The log has answered. A state that came whole meanwhile may have gone past it.
-    pub(super) fn read_on(&mut self, found: Fetched, out: &mut Outbox) {
+    /// Handles the result of a log read. A snapshot installed in the meantime may have made it obsolete.
+    pub(super) fn deliver_fetched(&mut self, found: Fetched, out: &mut Outbox) {
         let Fetched::Entries(entries) = found else { return };
         for entry in entries {
             self.delivery.fill(entry);
@@ -172,9 +177,9 @@ mod tests {
     use quorate_core::crypto::Keyring;
     use quorate_core::wire::Batch;
 
-    /// It came while the log was read, and lies above what that gives back.
+    /// The snapshot is installed during a log read, and covers the entries that the read returns.
     #[test]
-    fn what_a_state_has_brought_the_store_is_not_waited_for() {
+    fn entries_covered_by_an_installed_snapshot_are_not_awaited() {
         let (mut delivery, mut out) = (Delivery::default(), Outbox::default());
         out.enter(GROUP_ONE);
         delivery.applied(Slot(3));
@@ -189,9 +194,9 @@ mod tests {
         assert_eq!(delivery.given_bytes, 0);
     }
 
-    /// What waits there is bounded by bytes, and not by the window alone.
+    /// The entries that wait for the store are bounded in bytes, not only by the window.
     #[test]
-    fn a_slow_store_is_given_no_more_than_memory_is_meant_for() {
+    fn entries_for_a_slow_store_stay_within_the_memory_budget() {
         let (me, members) = (NodeId(1), [NodeId(1)].into_iter().collect());
         let (cluster, start_epoch, state) = Default::default();
         let options = Options { cache_bytes_max: 100, ..Options::default() };

@@ -1,30 +1,39 @@
-//! Epochs: who is in the group changes, or which keys they have, without a moment at which two groups could decide. The last slot of one
-//! configuration is agreed on before the first of the next (Lamport, Malkhi and Zhou, "Reconfiguring a State Machine", SIGACT News 2010).
+//! PBFT reconfiguration: changes a group's members or keys. An *epoch* is a period with one membership. The
+//! last slot of one epoch is agreed before the first of the next, so two memberships can never decide at once
+//! (Lamport, Malkhi and Zhou, "Reconfiguring a State Machine", SIGACT News 2010).
 //!
-//! 1. An operator's *amendment* is ordered like a request. It names the next membership whole ([`quorate_core::wire::members`]).
-//! 2. It takes effect at its *boundary*, the first checkpoint a whole window above its slot. Whoever has not executed it has its window
-//!    below the boundary, and whoever has takes no part beyond: so no slot is open in two epochs. The primary fills the way there with
-//!    empty values, and is watched lest it do not.
-//! 3. At the boundary each member signs which state it has and who is next (a *succession*). A quorum of such words is the *charter* of
-//!    the next epoch, and nothing else lets a replica enter it. Charters make a chain: whoever knows the members of one epoch knows by
-//!    its charter those of the next, however long it has slept.
-//! 4. Above the boundary nothing was ever assigned, so an epoch begins as a group does: in a view that needs no proof. A view's number
-//!    begins with its epoch's, so whatever names a view names its epoch, and words of one count in no other.
-//! 5. The charter certifies the state at the boundary, of which everybody makes a snapshot: a newcomer needs one honest source.
+//! 1. An operator's *reconfiguration request* is ordered like any other request. It states the complete next
+//!    membership ([`quorate_core::wire::members`]).
+//! 2. It takes effect at its *boundary*, the first checkpoint a whole window above its slot. A replica that
+//!    has not executed the request has its window below the boundary, and one that has does not vote beyond
+//!    it. So no slot is open in two epochs. The primary fills the slots up to the boundary with empty values,
+//!    and the backups replace it if it does not.
+//! 3. At the boundary, each member signs an *epoch vote* with its state digest and the next membership. A
+//!    quorum of these is the next epoch's *certificate*, which is required to enter it. Certificates form a
+//!    chain: a replica that knows the members of one epoch can verify those of the next, however long it was
+//!    offline.
+//! 4. No slot above the boundary was ever assigned, so an epoch starts like a new group, in a view that needs
+//!    no new-view message. The high bits of a view number are its epoch, so votes of one epoch never count in
+//!    another.
+//! 5. The certificate covers the state at the boundary, of which every member saves a snapshot. So a new
+//!    member needs only one correct source.
 //!
-//! A request states the complete next membership: ids, keys, `f`, retired ids, native clients and the next operator key. Its signature
-//! covers the cluster, group and epoch, so it cannot be replayed. At least `f + 1` members must remain, and ids are never reused.
+//! A request states the complete next membership: ids, keys, `f`, retired ids, native clients and the next
+//! operator key. Its signature covers the cluster, group and epoch, so it cannot be replayed. At least
+//! `f + 1` members must remain, and ids are never reused.
 //!
-//! The protocol names a node by its *position*, from 1 to 63. A node's id `n` has the position `(n - 1) % 63 + 1`. A position that was
-//! vacant for an epoch can go to a higher id. At that boundary the sessions of the previous holder are removed, because a Byzantine one
-//! could have left an incarnation that makes every batch of its successor stale. Peers also forget the starts and log positions that they
-//! saw of it.
+//! The protocol names a node by its *position*, from 1 to 63. A node's id `n` has the position
+//! `(n - 1) % 63 + 1`. A position that was vacant for an epoch can go to a higher id. At that boundary the
+//! sessions of the previous holder are removed, because a Byzantine one could have left an incarnation that
+//! makes every batch of its successor stale. Peers also forget the starts and log positions that they saw of
+//! it.
 //!
-//! Signatures by a replaced key are no longer accepted. Nodes re-sign their pending batches, and proofs against a rekeyed replica are
-//! dropped.
+//! Signatures by a replaced key are no longer accepted. Nodes re-sign their pending batches, and proofs
+//! against a rekeyed replica are dropped.
 //!
-//! A replica that missed epochs follows the certificate chain. A removed replica learns of its removal the same way, and stops
-//! participating. Replicas keep the last 64 certificates in memory, and rewrite them to the log at each compaction.
+//! A replica that missed epochs follows the certificate chain. A removed replica learns of its removal the
+//! same way, and stops participating. Replicas keep the last 64 certificates in memory, and rewrite them to
+//! the log at each compaction.
 
 use super::{NUMBER_MAX, Pbft, set};
 use crate::bft::{self, Certificates, EpochVoteOutcome, EpochVotes, Quorum, SignedEpochVote};
@@ -37,43 +46,44 @@ use quorate_core::wire::members::{Members, Membership, ReconfigRequest};
 use quorate_core::wire::pbft::{EpochCertificate, Message, Note, Proof, Vote};
 use quorate_core::wire::{Batch, Entry, EntryKind};
 
-/// In so many steps a primary fills the way from one checkpoint to the next. Each may take as long as a request.
+/// In how many steps the primary fills one checkpoint interval with empty values. Each step may take as long
+/// as a request.
 const PAD_STEPS: u32 = 4;
 
-/// The epoch whose members a replica is configured with, and the state above which it begins: the first one, unless the replica joins a
-/// group later.
+/// The epoch whose members a replica is configured with, and the state from which that epoch starts. It is
+/// the first epoch, unless the replica joins the group later.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct StartEpoch {
-    /// The epoch's number.
     pub epoch: u64,
     /// The slot and digest of the state from which the replica starts.
     pub base: Vote,
 }
 
-/// Where a replica stands among epochs.
+/// A replica's current epoch, and the progress towards the next.
 #[derive(Clone, Debug)]
 pub(super) struct Epochs {
-    /// The one that it is in. Rises; a record is written in the step that changes it.
+    /// The current epoch. It only increases, and the step that changes it also writes a record.
     pub number: u64,
-    /// The state that the epoch begins above.
+    /// The checkpoint from which the epoch starts.
     pub base: Vote,
-    /// Its members, unless it is the one that this replica was set up with.
+    /// The epoch's members, or `None` in the epoch that this replica was configured with.
     membership: Option<Membership>,
-    /// What the executed log says of members.
+    /// The membership state that results from the executed entries.
     pub state: Members,
-    /// Since when an amendment waits for the next checkpoint on the way to its boundary.
+    /// Since when a pending reconfiguration has been waiting for the next checkpoint on the way to its
+    /// boundary.
     pub waits_since: Option<Instant>,
-    /// Words that this epoch ends: the first of each of its members.
+    /// The votes to end this epoch. Only each member's first vote is kept.
     statements: EpochVotes,
-    /// The own word that the last epoch ended, of who came out of it by a state: others may lack it for a quorum, and there may be no
-    /// charter yet to show them.
+    /// This replica's vote to end the previous epoch, if it left that epoch by state transfer. Others may
+    /// need the vote for their quorum, and there may be no certificate yet to show them.
     parting: Option<SignedEpochVote>,
-    /// How the epochs that this replica knows of began, the newest few.
+    /// The certificates of the newest known epochs.
     certificates: Certificates,
 }
 
 impl Epochs {
-    /// In the epoch of an anchor, after what a state says.
+    /// Starts in the given epoch, with the membership state of the recovered snapshot.
     pub fn new(start: StartEpoch, state: Members) -> Epochs {
         Epochs {
             number: start.epoch,
@@ -86,7 +96,7 @@ impl Epochs {
             certificates: Certificates::default(),
         }
     }
-    /// Keeps a charter for those who come later.
+    /// Keeps a certificate for lagging and new replicas.
     pub fn keep(&mut self, certificate: EpochCertificate) {
         self.certificates.keep(certificate);
     }
@@ -98,11 +108,10 @@ impl Epochs {
 }
 
 impl Pbft {
-    /// Which epoch this replica is in.
     pub fn epoch(&self) -> u64 {
         self.epochs.number
     }
-    /// The state above which it begins.
+    /// The checkpoint from which the current epoch starts.
     pub fn epoch_base(&self) -> Vote {
         self.epochs.base
     }
@@ -110,7 +119,8 @@ impl Pbft {
     pub fn member_set(&self) -> NodeSet {
         set(&self.members)
     }
-    /// Whether this replica is one of them: else it stands by, and says no more than how the epochs came about that it has seen.
+    /// Whether this replica is a member of the current epoch. If not, it does not vote, and only serves the
+    /// epoch certificates that it has.
     pub fn is_member(&self) -> bool {
         self.members.contains(&self.me)
     }
@@ -118,25 +128,25 @@ impl Pbft {
     pub fn boundary(&self) -> Option<Slot> {
         self.epochs.pending().map(|(slot, _)| *slot)
     }
-    /// Who will be in the group after it, as an amendment says.
+    /// The next epoch's membership, if a reconfiguration request has been executed.
     pub(crate) fn coming(&self) -> Option<&Membership> {
         self.epochs.pending().map(|(_, membership)| membership)
     }
-    /// Whether an amendment is under way, as far as this replica knows.
+    /// Whether a reconfiguration is in progress, as far as this replica knows.
     pub fn is_reconfiguring(&self) -> bool {
         self.boundary().is_some() || self.requests.hears(OPERATOR)
     }
-    /// Can show from now on how an epoch began.
+    /// Keeps an epoch certificate, to serve it to others.
     pub(crate) fn remember(&mut self, certificate: EpochCertificate) {
         self.epochs.keep(certificate);
     }
-    /// How the epochs began of which this replica can show it; rising.
+    /// The epoch certificates that this replica has, oldest first.
     pub(crate) fn epoch_certificates(&self) -> impl Iterator<Item = &EpochCertificate> {
         self.epochs.certificates.iter()
     }
 
-    /// Whether an operator's batch may be ordered in this epoch, if it is signed. Whoever votes in a view is in its epoch, so all come to
-    /// one verdict.
+    /// Whether an operator's batch may be ordered in this epoch, provided that its signature is valid. All
+    /// voters of a view are in the same epoch, so they all get the same result.
     pub(super) fn is_valid_reconfig(&self, batch: &Batch) -> bool {
         let reconfig = ReconfigRequest::decode(batch.body.bytes());
         reconfig.is_some_and(|reconfig| self.fits(&reconfig).is_ok())
@@ -150,7 +160,8 @@ impl Pbft {
         }
         Ok(())
     }
-    /// Why an amendment would have no effect if this replica had it ordered now, for whoever hands it in.
+    /// Checks whether a reconfiguration request would take effect if it were ordered now. The error is meant
+    /// for the operator.
     pub(crate) fn validate_reconfig(&self, batch: &Batch) -> Result<(), ReconfigError> {
         if !self.is_member() {
             return Err(ReconfigError::NoMember { epoch: self.epochs.number });
@@ -167,17 +178,18 @@ impl Pbft {
         let stored = self.epochs.state.now().map(|(_, now)| now);
         bft::check_ids(&reconfig.membership, (self.epochs.number, self.member_set()), stored)
     }
-    /// Who is in the group in this epoch; `None` in the one that this replica was set up with.
+    /// The current epoch's membership, or `None` in the epoch that this replica was configured with.
     pub(crate) fn membership(&self) -> Option<&Membership> {
         self.epochs.membership.as_ref()
     }
-    /// Holds another key, to sign with from the epoch on that lists it for this replica.
+    /// Adds a spare signing key, which is used from the first epoch that lists it for this replica.
     pub(crate) fn hold(&mut self, key: SigningKey) {
         self.keys = self.keys.clone().with_spare(key);
     }
 
-    /// An entry was executed: perhaps it is an amendment, perhaps it ends the epoch.
-    pub(super) fn heed(&mut self, now: Instant, entry: &Entry) {
+    /// Updates the membership state after an entry is executed. The entry may be a reconfiguration request or
+    /// the last of its epoch.
+    pub(super) fn track_membership(&mut self, now: Instant, entry: &Entry) {
         let is_batch = entry.kind == EntryKind::Batch && entry.origin.node == OPERATOR;
         let is_accepted = is_batch && self.epochs.state.reconfigure(entry.slot, entry.body.bytes());
         let positions = self.epochs.state.taken_over_after(entry.slot);
@@ -194,13 +206,14 @@ impl Pbft {
         }
     }
 
-    /// Nobody takes part in anything beyond the boundary before the next epoch is entered.
+    /// Closes the slots beyond the boundary until the next epoch is entered.
     pub(super) fn fence(&mut self) {
         self.slots.fence = self.boundary();
     }
 
-    /// The primary fills the way to the boundary, else a group in which nobody writes would never come there. Step by step, with
-    /// clients' batches in between: a whole window at once takes a large group longer than its patience.
+    /// As primary, fills the slots up to the boundary with empty values, because an idle group would never
+    /// reach it. This happens in steps, with clients' batches in between: in a large group, a whole window at
+    /// once would take longer than the view-change timeout.
     pub(super) fn pad(&mut self) {
         let Some(boundary) = self.boundary().filter(|_| self.is_primary()) else { return };
         let step = self.options.checkpoint_every.div_ceil(PAD_STEPS.into());
@@ -211,7 +224,7 @@ impl Pbft {
         }
     }
 
-    /// When a primary is suspected that does not lead the group to its boundary.
+    /// When to suspect a primary that makes no progress towards the boundary.
     pub(super) fn boundary_suspicion_at(&self) -> Option<Instant> {
         let waits_since = self.epochs.waits_since.filter(|_| !self.is_primary())?;
         let is_ahead = self.boundary().is_some_and(|boundary| self.executed < boundary);
@@ -219,26 +232,26 @@ impl Pbft {
         is_ahead.then(|| since.after(PAD_STEPS * self.changing.timeout.span()))
     }
 
-    /// The own state at a checkpoint is on the disk. At the boundary that is the time to say who is next.
-    pub(super) fn succeed(&mut self, vote: Vote, out: &mut Outbox) {
+    /// Sends this replica's epoch vote, if the checkpoint that has just become durable is the boundary.
+    pub(super) fn send_epoch_vote(&mut self, vote: Vote, out: &mut Outbox) {
         let Some((boundary, next)) = self.epochs.pending() else { return };
         if vote.slot != *boundary || self.epochs.statements.of(self.me).is_some() || !self.is_member() {
             return;
         }
         let statement = self.epoch_vote(vote, next);
         self.epochs.statements.add_own(self.me, statement.clone());
-        self.say(Target::Others, Message::epoch_vote(statement), out);
+        self.send_logged(Target::Others, Message::epoch_vote(statement), out);
     }
 
     fn epoch_vote(&self, vote: Vote, next: &Membership) -> SignedEpochVote {
         EpochVotes::sign(self.group, &self.keys, vote, next)
     }
 
-    /// The own word may have been lost on its way to this one, who is in that epoch.
-    pub(super) fn succeed_again(&self, to: NodeId, epoch: u64, out: &mut Outbox) {
+    /// Resends this replica's epoch vote to a peer that is still in `epoch` and may have missed it.
+    pub(super) fn resend_epoch_vote(&self, to: NodeId, epoch: u64, out: &mut Outbox) {
         let mut own = self.epochs.statements.of(self.me).into_iter().chain(&self.epochs.parting);
         if let Some(statement) = own.find(|(statement, _)| statement.epoch == epoch + 1) {
-            self.say(Target::One(to), Message::epoch_vote(statement.clone()), out);
+            self.send_logged(Target::One(to), Message::epoch_vote(statement.clone()), out);
         }
     }
 
@@ -257,15 +270,15 @@ impl Pbft {
         }
     }
 
-    /// Enters the next epoch once a quorum says what this replica says.
-    pub(super) fn cross(&mut self, now: Instant, out: &mut Outbox) {
+    /// Enters the next epoch once a quorum of epoch votes matches this replica's.
+    pub(super) fn try_enter_epoch(&mut self, now: Instant, out: &mut Outbox) {
         let Some((_, next)) = self.epochs.pending() else { return };
         if let Some(certificate) = self.epochs.statements.certified(self.me, self.quorum, next) {
             self.enter(now, certificate, out);
         }
     }
 
-    /// How an epoch began that this replica has not come to: its members of this epoch have signed it.
+    /// Enters the next epoch if a quorum of the current epoch's members has signed the certificate.
     pub(super) fn on_epoch_certificate(
         &mut self,
         now: Instant,
@@ -282,14 +295,15 @@ impl Pbft {
             return;
         }
         if self.checkpoints.own(slot).is_some_and(|own| own != certificate.vote.digest) {
-            // The own disk, memory or code is at fault.
+            // This replica's disk, memory or code is at fault.
             out.fault(self.me, FaultKind::StateDiverges { slot });
             return;
         }
         self.enter(now, certificate, out);
     }
 
-    /// A state came whole from others, and `f + 1` members of this epoch or its charter vouch for it: it knows who is in the group.
+    /// Adopts the membership stored in a transferred snapshot. The snapshot is attested by `f + 1` members of
+    /// this epoch, or by the epoch's certificate.
     pub(super) fn learn_members(&mut self, now: Instant, vote: Vote, members: &Body, out: &mut Outbox) {
         self.epochs.state = Members::decode(members.bytes()).expect("it was read before it was installed");
         self.epochs.waits_since = self.boundary().map(|_| now);
@@ -304,9 +318,9 @@ impl Pbft {
         }
     }
 
-    /// The log's floor is about to pass the record that says which epoch this is. It is written once more above: a snapshot at the next
-    /// boundary says who is next, and no longer who is in the group until then. So are those of earlier ones, for whoever begins with the
-    /// first members.
+    /// Rewrites the record of the current epoch before compaction discards it. A snapshot cannot replace it:
+    /// one at the next boundary names the next members, and no longer the current ones. The earlier
+    /// certificates are rewritten too, for replicas that start from the first membership.
     pub(super) fn note_epoch_above(&mut self, compacted: Slot, out: &mut Outbox) {
         let membership = self.epochs.membership.clone().filter(|_| !canary::on(Canary::EpochLeavesTheLog));
         let Some(membership) = membership else { return };
@@ -321,14 +335,16 @@ impl Pbft {
         }
     }
 
-    /// The members change, and with them the quorums, the primaries and the keys. What only the last epoch's words stood for is over.
+    /// Enters a new epoch, with its members, quorums, primaries and keys. Discards all state that rests only
+    /// on the last epoch's votes.
     pub(super) fn enter(&mut self, now: Instant, certificate: EpochCertificate, out: &mut Outbox) {
         let EpochCertificate { vote, membership, .. } = certificate.clone();
         assert!(self.epochs.number < membership.epoch);
-        // First of all: a checkpoint that is stable without it would leave nobody who can tell how the epoch began.
+        // Write the certificate first. If the checkpoint became stable without it, no replica might be left
+        // that can prove how the epoch began.
         self.note(Note::Epoch { since: vote.slot, certificate: certificate.body() }, out);
         self.quit_view(now, View::first_of(membership.epoch));
-        let left = self.take_on(&membership);
+        let left = self.adopt_membership(&membership);
         self.epochs.number = membership.epoch;
         self.epochs.base = vote;
         self.epochs.statements = EpochVotes::default();
@@ -351,12 +367,13 @@ impl Pbft {
         (self.begun, self.assigned, self.assigned_timestamp) = (vote.slot, vote.slot, self.stamp);
         if self.is_member() {
             self.order_pending();
-            self.say_status(now, out);
+            self.send_status(now, out);
         }
     }
 
-    /// Takes on the members, quorums and keys of a membership. Gives back whose earlier key is believed no more.
-    pub(super) fn take_on(&mut self, membership: &Membership) -> NodeSet {
+    /// Adopts the members, quorums and keys of a membership. Returns the previous members whose keys were
+    /// removed or replaced.
+    pub(super) fn adopt_membership(&mut self, membership: &Membership) -> NodeSet {
         let before = set(&self.members);
         let keys = self.keys.renewed(self.me, membership.signing_keys());
         let has_changed = |node| keys.listed(node) != self.keys.listed(node);
@@ -374,7 +391,7 @@ impl Pbft {
         left
     }
 
-    /// What these have said counts no longer.
+    /// Discards the last epoch's votes, and the evidence against the nodes in `left`.
     fn forget(&mut self, left: NodeSet) {
         let members = set(&self.members);
         self.peers.retain(members);
@@ -385,7 +402,8 @@ impl Pbft {
         self.evidence.forgive(left);
     }
 
-    /// A replica that speaks of an earlier epoch is shown how the later ones came about.
+    /// Sends the later epochs' certificates to a replica that is still in `epoch`, subject to the rate limit
+    /// on answers.
     pub(super) fn serve_epoch_certificates(
         &mut self,
         now: Instant,
@@ -397,14 +415,15 @@ impl Pbft {
             self.send_epoch_certificates(now, to, epoch, out);
         }
     }
-    /// Who has followed them asks for the next at once, so the same ones are not shown again before the next status.
+    /// Sends the certificates after `epoch`. A receiver asks for the next ones at once, so the same
+    /// certificates are sent at most once per status interval.
     pub(super) fn send_epoch_certificates(&mut self, now: Instant, to: NodeId, epoch: u64, out: &mut Outbox) {
-        if !self.peers.epoch_certificates.may_tell(now, to, epoch + 1, self.options.status_every) {
+        if !self.peers.epoch_certificates.may_send(now, to, epoch + 1, self.options.status_every) {
             return;
         }
         for certificate in self.epochs.certificates.after(epoch) {
             self.peers.epoch_certificates.record_sent(now, to, certificate.membership.epoch);
-            self.say(Target::One(to), Message::EpochCertificate(certificate.clone()), out);
+            self.send_logged(Target::One(to), Message::EpochCertificate(certificate.clone()), out);
         }
     }
 }
@@ -424,7 +443,7 @@ mod tests {
     fn key(node: u8) -> SigningKey {
         SigningKey::from_entropy([node; 32])
     }
-    /// Four members, as they are in this epoch.
+    /// A membership of four nodes for `epoch`.
     fn membership(epoch: u64) -> Membership {
         let member = |node| Member {
             id: NodeId(node),
@@ -437,9 +456,10 @@ mod tests {
         Membership { epoch, faulty: 1, members: (1..=4).map(member).collect(), ..Membership::default() }
     }
 
-    /// Of the others too few may have executed the epoch's last slots to make a quorum's words by themselves.
+    /// Too few of the other replicas may have executed the epoch's last slots to form a quorum of epoch votes
+    /// by themselves.
     #[test]
-    fn who_comes_out_of_an_epoch_by_a_state_gives_its_word_to_those_who_wait_there() {
+    fn a_replica_that_leaves_an_epoch_by_state_transfer_still_sends_its_epoch_vote() {
         let keys = Keyring::new(key(2), (1..=4).map(|node| (NodeId(node), key(node).public())));
         let (cluster, start_epoch, state, options) = Default::default();
         let (group, me, members) = (GROUP_ONE, NodeId(2), (1..=4).map(NodeId).collect());

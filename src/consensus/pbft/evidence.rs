@@ -1,19 +1,24 @@
-//! Signed words that contradict each other: proof that whoever holds the group's public keys can check without trusting anyone here.
+//! Proofs that a PBFT replica is faulty. A proof consists of contradictory signed statements, so anyone with
+//! the group's public keys can verify it.
 //!
-//! What only a tag vouches for (prepares, commits) convicts nobody; it is counted as a fault. A correct replica never signs two such
-//! words, over crashes too: it writes them down before it says them, or else says nothing more in that view (`early_pre_prepare`).
+//! Prepares and commits carry only MACs, so contradictions among them prove nothing to others, and are only
+//! counted as faults. A correct replica never signs two contradictory statements, even across crashes. It
+//! logs each before sending it, or else sends nothing more in that view (`early_pre_prepare`).
 //!
-//! A primary signs every assignment, and no backup looks at each of those signatures before it votes: they say nothing to it that the
-//! link's tag does not, and cost a seventh of its work. But a primary that signs badly could contradict itself in every view that it leads
-//! and never be convicted. So whenever a backup says where it stands it looks at a few of those on open slots, which nobody else can foresee.
-//! What does not hold proves the lie to this backup alone, for the tag that vouches for it convinces no other. So it *distrusts* the
-//! primary: it works on and complains of each of its views (`performance`), and `f + 1` that do leave them.
+//! A primary signs every assignment, but backups do not verify these signatures before they vote. The
+//! connection's MAC already authenticates the message, and verification would cost a seventh of a backup's
+//! work. But a primary that sends invalid signatures could then equivocate in all its views without leaving
+//! proof. So with each status message, a backup verifies an unpredictable sample of the signatures on open
+//! slots. An invalid signature exposes the primary only to that backup, which cannot show the MAC to others.
+//! The backup then *distrusts* the primary: it keeps working, but complains about each of that primary's
+//! views (`performance`). Complaints from `f + 1` replicas cause a view change.
 //!
-//! A proof is kept on disk, shown to operators, and told to the other replicas, each of which looks for itself. A convicted replica is
-//! no longer served as a primary: its views are left and skipped. That takes only time from the group, never safety, so nothing here
-//! waits for the disk.
+//! A proof is stored on disk, shown to operators, and sent to the other replicas, which each verify it. The
+//! views of a replica that is proven faulty are left and skipped. This affects only liveness, never safety,
+//! so nothing here waits for the disk.
 //!
-//! These signed statements prove a replica faulty (after Haeberlen, Kouznetsov and Druschel, "PeerReview", SOSP 2007):
+//! These signed statements prove a replica faulty (after Haeberlen, Kouznetsov and Druschel, "PeerReview",
+//! SOSP 2007):
 //!
 //! - two values for one slot in one view
 //! - two view-changes for one view
@@ -25,7 +30,7 @@ use super::Pbft;
 use super::new_view::choose;
 use super::normal::PROPOSALS_MAX;
 use super::options::change_bytes_max;
-use super::peers::Long;
+use super::peers::LargeMessage;
 use super::view_change::is_change_sane;
 use crate::bft::{FaultProof, Quorum};
 use crate::{FaultKind, Outbox, Target};
@@ -38,16 +43,16 @@ use quorate_core::wire::pbft::{
 };
 use std::hash::{Hash, Hasher};
 
-/// What a judge knows beside the proof: everything is equal on all replicas, so that all come to one verdict.
+/// The context needed to verify a proof. It is equal on all replicas, so they all get the same result.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules<'a> {
     /// The group in which the violation occurred.
     pub group: GroupId,
-    /// Its members. The ring may hold more: what native clients and the operator sign convicts nobody.
+    /// The group's members. `keys` may also hold those of native clients and the operator, whose signatures
+    /// do not count in a proof.
     pub members: NodeSet,
-    /// Their public keys; whose the own one is does not matter.
+    /// The members' public keys. The keyring's own signing key is not used.
     pub keys: &'a Keyring,
-    /// How many of them must agree.
     pub quorum: Quorum,
     /// The group's window, in slots (`Options::window`).
     pub window: u64,
@@ -56,13 +61,14 @@ pub(crate) struct Rules<'a> {
 }
 
 impl Rules<'_> {
-    /// Whether the words convict whom they are said to convict.
+    /// Whether the accusation's proof shows that the accused replica is faulty.
     pub fn proves_fault(&self, accusation: &Accusation) -> bool {
         let &Accusation { group, accused: node, ref proof, ref cosignatures } = accusation;
         if group != self.group {
             return false;
         }
-        // Checks the proof's bare signature number `at`.
+        // Verifies a signature that the proof stores without its post-quantum half, which is
+        // `cosignatures[at]`.
         let bare = |at: usize, node, signed: [u8; 32], signature: &Signature| {
             self.verify(node, &signed, signature, &cosignatures.get(at).cloned().unwrap_or_default())
         };
@@ -75,7 +81,7 @@ impl Rules<'_> {
                     let signed = signed_proposals(self.group, proposals.view, &proposals.votes);
                     self.verify(node, &signed, &proposals.signature, &proposals.cosignature)
                 };
-                // So many can be compared with each other while somebody waits.
+                // Comparing the lists takes quadratic time, so their length is limited.
                 let are_few = one.votes.len().max(other.votes.len()) <= PROPOSALS_MAX;
                 one.view == other.view
                     && are_few
@@ -90,7 +96,7 @@ impl Rules<'_> {
             }
             Proof::Changes(one, other) => {
                 let same = (one.view, one.node) == (other.view, other.node) && one.node == node;
-                // Everybody keeps them.
+                // Every replica stores the proof, so its size is limited.
                 let bytes_max = change_bytes_max(self.window, self.checkpoint_every);
                 same && one.bytes().max(other.bytes()) <= bytes_max
                     && one.signed(self.group) != other.signed(self.group)
@@ -103,7 +109,7 @@ impl Rules<'_> {
             }
             Proof::Checkpoint { signed_vote: (vote, signature), digest, others } => {
                 let truth = Vote { digest: *digest, ..*vote };
-                // The nodes rise, so they are as many as there are signatures.
+                // The signers are in strictly ascending order, so each signature is from a different node.
                 vote.digest != *digest
                     && self.quorum.strong() <= others.len()
                     && checkpoint(0, node, vote, signature)
@@ -146,48 +152,54 @@ impl Rules<'_> {
     }
 }
 
-/// Who accuses whom of what.
+/// The accuser, the accused and the kind of proof.
 fn claim(from: NodeId, accusation: &Accusation) -> (NodeId, NodeId, &'static str) {
     (from, accusation.accused, accusation.proof.name())
 }
 
-/// A slot to which both assign, and not the same.
+/// Finds a slot to which the two messages assign different values.
 fn clash(one: &SignedProposals, other: &SignedProposals) -> Option<Slot> {
     let differs = |a: &&Vote| other.votes.iter().any(|b| a.slot == b.slot && a.digest != b.digest);
     one.votes.iter().find(differs).map(|vote| vote.slot)
 }
 
-/// The proofs at hand: one of each kind a replica is enough, so this stays small.
+/// The known proofs and suspicions. One proof of each kind per replica is enough, so this stays small.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Evidence {
     proofs: SortedMap<(NodeId, &'static str), Body>,
     proven_faulty: NodeSet,
-    /// Who has lied to this replica as a primary, in a way that it cannot prove to others. A life long, or until they have other keys.
+    /// The primaries that have misbehaved towards this replica in a way that it cannot prove. They stay here
+    /// until it restarts or their keys change.
     distrusted: NodeSet,
-    /// Who has accused others without proof: it is not listened to again. Costs a liar's accusations one check of signatures.
-    slanderers: NodeSet,
-    /// Who has accused whom of what by words of another epoch that prove nothing by the keys of this one: not looked at again in it.
-    untimely: SortedSet<(NodeId, NodeId, &'static str)>,
-    /// Whom the primary's signed words were shown in this view: once is enough.
+    /// The peers that have sent an invalid accusation. Their later accusations are ignored, so a Byzantine
+    /// peer can waste only one verification.
+    false_accusers: NodeSet,
+    /// Accusations (accuser, accused, kind) that concern another epoch and are invalid under this epoch's
+    /// keys. They are not verified again in this epoch.
+    from_other_epochs: SortedSet<(NodeId, NodeId, &'static str)>,
+    /// The peers that have been shown the primary's signed assignments in this view. Each is shown them only
+    /// once.
     shown: NodeSet,
-    /// Who has shown what the primary signed for it in this view: nobody is heard on that twice.
+    /// The peers that have shown this replica the primary's signed assignments in this view. Each is heard
+    /// only once.
     heard: NodeSet,
-    /// What was judged of the present primary's own words: of each kind one in a view, for it may go on for ever with what looks like proof
-    /// and is none.
+    /// The kinds of proof that have been tried against the current primary. Each is tried once per view,
+    /// because a primary could send endless messages that only look like proof.
     checked: SortedSet<ProofKind>,
 }
 
-/// What a primary may be judged by in its view.
+/// The kinds of proof that a primary's own messages can provide during its view.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub(super) enum ProofKind {
-    /// Two of its assignments that contradict each other, both said here.
+    /// Two contradictory assignments, both sent to this replica.
     Proposals,
-    /// Another new-view than the one that the view began with.
+    /// A new-view that differs from the one that began the view.
     NewView,
 }
 
 impl Evidence {
-    /// A primary's words in a form that is kept with the slots they are about, and shared by them.
+    /// Encodes a primary's signed assignments, to be shared by the slots that they concern. Returns an empty
+    /// body if they are unsigned.
     pub fn said(&self, view: View, votes: &[Vote], signature: &Signature, cosignature: Cosignature) -> Body {
         if *signature == Signature::NONE {
             return Body::EMPTY;
@@ -200,11 +212,11 @@ impl Evidence {
     pub fn is_proven_faulty(&self, node: NodeId) -> bool {
         self.proven_faulty.contains(node)
     }
-    /// All of it: who, of what, by which bytes.
+    /// All proofs, each with the accused replica, the kind of proof, and its encoding.
     pub fn all(&self) -> impl Iterator<Item = (NodeId, &'static str, &Body)> {
         self.proofs.iter().map(|((node, name), body)| (*node, *name, body))
     }
-    /// Whether this replica alone knows that this one lies.
+    /// Whether this replica knows `node` to be faulty, but cannot prove it.
     pub fn distrusts(&self, node: NodeId) -> bool {
         self.distrusted.contains(node)
     }
@@ -218,34 +230,35 @@ impl Evidence {
     fn has(&self, accusation: &Accusation) -> bool {
         self.proofs.contains_key(&(accusation.accused, accusation.proof.name()))
     }
-    /// These have other keys now, or are here no more: what they did was done by somebody else.
+    /// Forgets the evidence against nodes that have new keys or have left, because it concerns the holder of
+    /// the old key.
     pub fn forgive(&mut self, nodes: NodeSet) {
         nodes.iter().for_each(|node| {
             self.proven_faulty.remove(node);
             self.distrusted.remove(node);
-            self.slanderers.remove(node);
+            self.false_accusers.remove(node);
         });
         self.proofs.retain(|(node, _), _| !nodes.contains(*node));
-        self.untimely.clear();
+        self.from_other_epochs.clear();
     }
     /// Hashes this part of the abstract state that the model checker compares (`Pbft::hash_state`).
     pub fn hash_state(&self, to: &mut impl Hasher) {
-        (self.proven_faulty.0, self.distrusted.0, self.slanderers.0, &self.untimely).hash(to);
+        (self.proven_faulty.0, self.distrusted.0, self.false_accusers.0, &self.from_other_epochs).hash(to);
         (self.shown.0, self.heard.0, &self.checked).hash(to);
     }
-    /// Another view begins.
+    /// Resets the per-view limits.
     pub fn leave_view(&mut self) {
         (self.shown, self.heard) = Default::default();
         self.checked.clear();
     }
-    /// Whether the primary's words are to be judged by this. Once a view.
+    /// Returns true the first time in a view that this kind of proof is tried.
     pub fn try_begin_check(&mut self, what: ProofKind) -> bool {
         self.checked.insert(what)
     }
 }
 
 impl Pbft {
-    /// By what accusations are judged.
+    /// The context for verifying accusations.
     pub(crate) fn rules(&self) -> Rules<'_> {
         Rules {
             group: self.group,
@@ -257,7 +270,7 @@ impl Pbft {
         }
     }
 
-    /// The primary assigned a second value to a slot of its view.
+    /// Handles a primary's assignment of a second value to a slot of its view.
     pub(super) fn equivocated(&mut self, primary: NodeId, vote: Vote, said: &Body, out: &mut Outbox) {
         out.fault(primary, FaultKind::Equivocates { view: self.view, slot: vote.slot });
         let before = self.slots.get(vote.slot).map(|place| place.said.clone()).unwrap_or_default();
@@ -269,15 +282,17 @@ impl Pbft {
         {
             self.accuse(primary, Proof::Proposals(one, other), out);
         }
-        // Both were said here: who cannot be convicted of it has signed one of them badly, or not at all.
+        // Both assignments were sent to this replica. If they make no proof, the primary has signed one of
+        // them invalidly or not at all.
         if !self.evidence.is_proven_faulty(primary) {
             self.distrust(primary, FaultKind::BadSignature, out);
         }
     }
 
-    /// A backup says that the primary assigned something else to a slot than it did here: one of the two lies. What the primary signed
-    /// here, shown to that backup, convicts the primary if it is the one (a primary that tells each half of the group another story
-    /// shows nobody both).
+    /// Handles a backup's prepare that differs from the assignment received here, so that either the backup
+    /// or the primary is faulty. Sends that backup the primary's signed assignment, which completes a proof
+    /// if the primary has equivocated. This is needed because a primary that splits the group never sends
+    /// both assignments to the same replica.
     pub(super) fn show_proposals(&mut self, to: NodeId, vote: Vote, out: &mut Outbox) {
         let Some(place) = self.slots.get(vote.slot) else { return };
         if place.assigned.is_none_or(|digest| digest == vote.digest) {
@@ -292,16 +307,17 @@ impl Pbft {
         }
         let message = match &self.new_view {
             _ if !said.is_empty() => Message::Shown { proposals: said },
-            // The view began with it.
+            // The new-view assigned this slot.
             Some(new_view) if vote.slot <= self.begun => Message::NewView(new_view.clone()),
             _ => return,
         };
         self.evidence.shown.insert(to);
-        // What this replica has signed itself is said once it is written.
-        self.say(Target::One(to), message, out);
+        // The message may carry this replica's own signature, so it waits for the log.
+        self.send_logged(Target::One(to), message, out);
     }
 
-    /// `f + 1` replicas have accepted something else than was assigned here. One of them is correct, and this primary has assigned it that.
+    /// Distrusts the primary after `f + 1` replicas have accepted a different value than it assigned here.
+    /// One of them is correct, so the primary has equivocated.
     pub(super) fn on_conflicting_assignment(&mut self, vote: Vote, out: &mut Outbox) {
         if self.begun < vote.slot && !self.is_primary() {
             self.distrust(self.primary(), FaultKind::Equivocates { view: self.view, slot: vote.slot }, out);
@@ -334,13 +350,19 @@ impl Pbft {
         };
         let own = shown.votes.iter().find_map(own).and_then(|said| SignedProposals::decode(said.bytes()));
         if let Some(own) = own {
-            self.confront(primary, own, shown, out);
+            self.accuse_or_distrust(primary, own, shown, out);
         }
     }
 
-    /// Two assignments that contradict each other, the first of which was said here: either they convict the primary, or one of them is not
-    /// signed.
-    fn confront(&mut self, primary: NodeId, own: SignedProposals, other: SignedProposals, out: &mut Outbox) {
+    /// Accuses the primary with two contradictory assignments, of which `own` was sent to this replica. If
+    /// the proof fails because the signature on `own` is invalid, distrusts the primary.
+    fn accuse_or_distrust(
+        &mut self,
+        primary: NodeId,
+        own: SignedProposals,
+        other: SignedProposals,
+        out: &mut Outbox,
+    ) {
         let (signed, signature) = (signed_proposals(self.group, own.view, &own.votes), own.signature);
         let cosignature = own.cosignature.clone();
         self.accuse(primary, Proof::Proposals(own, other), out);
@@ -351,15 +373,16 @@ impl Pbft {
         }
     }
 
-    /// It has lied to this replica, by words that only a tag vouches for: nobody else can be shown that.
+    /// Records that the primary has misbehaved in messages that only a MAC authenticates, which cannot be
+    /// proven to others.
     fn distrust(&mut self, primary: NodeId, why: FaultKind, out: &mut Outbox) {
         if self.evidence.distrusted.insert(primary) {
             out.fault(primary, why);
         }
     }
 
-    /// Looks at a few of the signatures by which the primary has assigned open slots.
-    pub(super) fn look_at_signatures(&mut self, now: Instant, out: &mut Outbox) {
+    /// Verifies a random sample of the primary's signatures on the open slots.
+    pub(super) fn sample_signatures(&mut self, now: Instant, out: &mut Outbox) {
         let (primary, is_signed) = (self.primary(), self.options.sign_pre_prepares);
         if !is_signed || !self.active || self.is_primary() || self.evidence.distrusts(primary) {
             return;
@@ -373,7 +396,8 @@ impl Pbft {
         if count == 0 || canary::on(Canary::SignaturesUnseen) {
             return;
         }
-        // What nobody else can make, and nobody is told: dice that fall in the same way whenever a run is repeated.
+        // The randomness comes from a signature that is never sent, so others cannot predict it, but a
+        // repeated run gets the same values.
         let dice = Digest::of(&self.keys.sign(&now.0.to_le_bytes()).0);
         let thrown =
             dice.0.chunks(8).map(|bytes| bytes.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte)));
@@ -381,7 +405,8 @@ impl Pbft {
             let signed = signed_proposals(self.group, proposals.view, &proposals.votes);
             self.keys.verify_both(primary, &signed, &proposals.signature, &proposals.cosignature)
         };
-        // An ML-DSA verification costs several times as much, and one a round still finds a primary that signs badly.
+        // An ML-DSA verification costs several times as much, and one per round still finds a primary that
+        // sends invalid signatures.
         let thrown = thrown.take(if self.keys.is_post_quantum() { 1 } else { usize::MAX });
         let mut looked_at = thrown.filter_map(|die: u64| said().nth((die % count) as usize));
         if !looked_at.all(|said| SignedProposals::decode(said.bytes()).is_some_and(holds)) {
@@ -389,12 +414,13 @@ impl Pbft {
         }
     }
 
-    /// Keeps a proof if it is one, and tells the others.
+    /// Stores a proof and sends it to the other replicas, if it is valid and new.
     pub(super) fn accuse(&mut self, accused: NodeId, proof: Proof, out: &mut Outbox) {
         self.accuse_with(accused, proof, Vec::new(), out);
     }
 
-    /// The same for a proof with bare signatures. In a classical cluster, `cosignatures` are all empty.
+    /// Like `accuse`, for a proof that stores its signatures without their post-quantum halves. Without
+    /// post-quantum keys, `cosignatures` are all empty.
     pub(super) fn accuse_with(
         &mut self,
         accused: NodeId,
@@ -414,36 +440,36 @@ impl Pbft {
         self.evidence.keep(accusation, body.clone());
         let (accused, kind) = (accusation.accused, accusation.proof.name());
         out.report_proof(FaultProof { group: self.group, accused, kind, proof: body.clone() });
-        // The own word may be among the voices: it is said when it is written.
-        self.say(Target::Others, Message::Accuse { proof: body }, out);
+        // The proof may include this replica's own vote, so it waits for the log.
+        self.send_logged(Target::Others, Message::Accuse { proof: body }, out);
     }
 
-    /// Others need not be believed: the proof speaks for itself.
+    /// Verifies a peer's accusation. The sender need not be trusted.
     pub(super) fn on_accuse(&mut self, from: NodeId, body: Body, out: &mut Outbox) {
-        if self.evidence.slanderers.contains(from) {
+        if self.evidence.false_accusers.contains(from) {
             return;
         }
         match Accusation::decode(body.bytes()) {
             Some(accusation)
                 if self.evidence.has(&accusation)
-                    || self.evidence.untimely.contains(&claim(from, &accusation))
+                    || self.evidence.from_other_epochs.contains(&claim(from, &accusation))
                     || !self.is_checkable(&accusation.proof) => {}
             Some(accusation) if self.rules().proves_fault(&accusation) => {
                 self.keep_proof(&accusation, body, out);
             }
-            // Words of another epoch are judged by its keys.
+            // A proof from another epoch may be valid under that epoch's keys, so its sender is not at fault.
             Some(accusation) if !self.is_of_this_epoch(&accusation.proof) => {
-                self.evidence.untimely.insert(claim(from, &accusation));
+                self.evidence.from_other_epochs.insert(claim(from, &accusation));
             }
             Some(_) | None => {
-                self.evidence.slanderers.insert(from);
+                self.evidence.false_accusers.insert(from);
                 out.fault(from, FaultKind::Slanders);
             }
         }
     }
 
-    /// What an honest primary began a view with may look false to other members, by other keys and quorums. Two words that contradict each
-    /// other do so in every epoch.
+    /// Whether a proof can be verified in this epoch. A correct primary's new-view may look unjustified under
+    /// another epoch's keys and quorums. Two contradictory statements are a proof in every epoch.
     fn is_checkable(&self, proof: &Proof) -> bool {
         !matches!(proof, Proof::NewView(_)) || self.is_of_this_epoch(proof)
     }
@@ -455,7 +481,8 @@ impl Pbft {
         }
     }
 
-    /// Proof that was kept on disk, before the first step. What convicts nobody (any more) is left out.
+    /// Loads a proof from disk, before the first step. A proof that is not valid, or no longer valid, is
+    /// ignored.
     pub(crate) fn recall(&mut self, proof: &Body) {
         if let Some(accusation) = Accusation::decode(proof.bytes())
             && self.rules().proves_fault(&accusation)
@@ -464,41 +491,43 @@ impl Pbft {
         }
     }
 
-    /// Whether this replica leaves the views of `node`. Proof against more than `f` says that the group's assumption does not hold; then
-    /// nobody is left out, for else nobody might be left.
+    /// Whether this replica skips the views in which `node` is primary. If more than `f` replicas are proven
+    /// faulty, the fault assumption is broken. No view is skipped then, because otherwise no primary might
+    /// remain.
     pub(super) fn skips_views_of(&self, node: NodeId) -> bool {
         self.evidence.is_proven_faulty(node) && self.evidence.proven_faulty.len() <= self.quorum.f()
     }
 
-    /// The next view from `view` on whose primary is not convicted.
-    pub(super) fn fit_view(&self, view: View) -> View {
+    /// Returns the first view from `view` on whose primary is not skipped.
+    pub(super) fn first_usable_view(&self, view: View) -> View {
         let views = (0..self.members.len() as u64).map(|ahead| View(view.0 + ahead));
         views.into_iter().find(|view| !self.skips_views_of(self.primary_of(*view))).unwrap_or(view)
     }
 
-    /// Leaves the view of a primary that stands convicted.
+    /// Leaves the current view if its primary is proven faulty.
     pub(super) fn leave_faulty_view(&mut self, now: Instant, out: &mut Outbox) {
         if self.skips_views_of(self.primary()) {
             self.leave(now, self.view.next(), out);
         }
     }
 
-    /// A peer whose link was lost may not have heard what convicts others.
-    pub(super) fn accuse_again(&mut self, now: Instant, to: NodeId, out: &mut Outbox) {
+    /// Resends all proofs to a peer whose connection was lost.
+    pub(super) fn resend_proofs(&mut self, now: Instant, to: NodeId, out: &mut Outbox) {
         let pause = self.options.status_every;
-        if !self.evidence.proven_faulty.is_empty() && self.peers.may_tell(now, to, Long::Proof, pause) {
+        if !self.evidence.proven_faulty.is_empty() && self.peers.may_send(now, to, LargeMessage::Proof, pause)
+        {
             for (.., proof) in self.evidence.all() {
                 out.send(Target::One(to), Message::Accuse { proof: proof.clone() });
             }
         }
     }
 
-    /// A replica follows a primary that it would not follow if it knew.
+    /// Sends a peer the proof against the primary of the peer's view, if there is one.
     pub(super) fn warn(&mut self, now: Instant, node: NodeId, view: View, out: &mut Outbox) {
         let primary = self.primary_of(view);
         if self.skips_views_of(primary)
             && let Some(proof) = self.evidence.against(primary)
-            && self.peers.may_tell(now, node, Long::Proof, self.options.status_every)
+            && self.peers.may_send(now, node, LargeMessage::Proof, self.options.status_every)
         {
             out.send(Target::One(node), Message::Accuse { proof: proof.clone() });
         }

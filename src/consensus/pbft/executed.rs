@@ -1,6 +1,9 @@
-//! What this replica has executed, for those that are behind: digests of the last slots, and the newest values themselves. What has left
-//! memory the log still has (`catch_up`), as long as no stable snapshot holds it; and so long its digest stays, for without that nobody
-//! could tell which of the log's values is the decided one.
+//! A cache of the slots that this PBFT replica has executed, for lagging peers. It has the digests of recent
+//! slots, and the newest values.
+//!
+//! Older values remain in the log (`catch_up`) until a stable snapshot covers them. Their digests stay in
+//! memory for just as long, because the log may hold several values for a slot, and only the digest
+//! identifies the decided one.
 
 use super::Pbft;
 use quorate_core::base::{Digest, Slot};
@@ -8,32 +11,34 @@ use quorate_core::wire::Entry;
 use quorate_core::wire::pbft::Vote;
 use std::collections::VecDeque;
 
-/// While a snapshot is made, this part of the values stays.
+/// While a snapshot is being saved, the cache of values shrinks by this factor.
 const BESIDE_SNAPSHOT: usize = 8;
-/// While no replica lags, nobody will ask for them. Memory that is freed early is reused while it is still in the processor's cache.
+/// The size of the cache while no replica lags, when no peer will ask for the values. Memory that is freed
+/// early is reused while it is still in the processor's cache.
 const UNNEEDED_BYTES_MAX: usize = 512 << 10;
-/// After a start there is room for so many bytes of values, and then for this part of what is executed besides. Memory that is new to a process
-/// is dear: to fill all of it at once, while their stores grew too, took sixteen replicas a quarter of their machine for seconds.
+/// After a start, the cache holds `FIRST_BYTES` of values, and grows by `1 / GROWTH` of the executed bytes.
+/// Fresh memory is expensive: filling it all at once, while the stores grew too, cost sixteen replicas a
+/// quarter of their machine for seconds.
 const FIRST_BYTES: usize = 2 << 20;
 const GROWTH: usize = 8;
 
 /// Consecutive slots, ending at the newest executed one.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ExecutedSlots {
-    /// The newest slot. Zero while nothing is here.
+    /// The newest slot, or zero while the cache is empty.
     last: Slot,
     digests: VecDeque<Digest>,
-    /// The values of the newest of them.
+    /// The values of the newest slots in `digests`.
     entries: VecDeque<Entry>,
     /// The total size of the bodies in `entries`, in bytes.
     bytes: usize,
-    /// By how many bytes the room for them has grown since the start.
+    /// By how many bytes the cache's capacity has grown since the start.
     grown: usize,
 }
 
 impl ExecutedSlots {
-    /// The next slot was executed. Of digests the newest `entries_max` stay and all above `compacted`, where the log begins: as many as it has
-    /// places for. Of values so many stay that their bodies have no more than `bytes_max`, and at first fewer.
+    /// Adds the next executed slot. Keeps the newest `entries_max` digests, and all those above `compacted`,
+    /// the log's compaction point. Keeps values up to `bytes_max` of bodies, and fewer soon after a start.
     pub fn push(
         &mut self,
         digest: Digest,
@@ -61,7 +66,8 @@ impl ExecutedSlots {
     fn shed(&mut self) {
         self.bytes -= self.entries.pop_front().map_or(0, |entry| entry.body.len());
     }
-    /// The log alone has the newest value, and so the older ones too.
+    /// Drops all values. Needed when the newest value is only in the log, because the cached values must end
+    /// at the newest slot.
     pub fn shed_all(&mut self) {
         self.entries.clear();
         self.bytes = 0;
@@ -72,16 +78,16 @@ impl ExecutedSlots {
         self.entries.shrink_to_fit();
         self.digests.shrink_to_fit();
     }
-    /// The state came whole from others.
+    /// Empties the cache after a state transfer.
     pub fn clear(&mut self) {
         *self = ExecutedSlots::default();
     }
-    /// The first slot of which the digest is here.
+    /// The first slot whose digest is cached.
     pub fn first(&self) -> Option<Slot> {
         let before = self.last.0.checked_sub(self.digests.len() as u64)?;
         (!self.digests.is_empty()).then_some(Slot(before + 1))
     }
-    /// Slots from `slot` on: what each holds, by digest, and the value if it is here.
+    /// Iterates over the slots from `slot` on, each with its digest and, if it is cached, its value.
     pub fn from(&self, slot: Slot) -> impl Iterator<Item = (Slot, Digest, Option<&Entry>)> {
         let first = self.first().unwrap_or_default();
         let shed = self.digests.len() - self.entries.len();
@@ -92,17 +98,17 @@ impl ExecutedSlots {
         let skip = slot.0.saturating_sub(first.0).min(self.digests.len() as u64) as usize;
         self.digests.iter().enumerate().skip(skip).map(one)
     }
-    /// Of the bodies that are here.
+    /// The total size of the cached bodies.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
-    /// Whether this was executed, wherever the value is now.
+    /// Whether this value was executed at this slot, even if only its digest is still cached.
     pub fn has(&self, vote: Vote) -> bool {
         self.from(vote.slot)
             .next()
             .is_some_and(|(slot, digest, _)| (slot, digest) == (vote.slot, vote.digest))
     }
-    /// The value that was executed at a slot, if it has this digest and is still here.
+    /// Returns the value executed at the vote's slot, if it has the vote's digest and is still cached.
     pub fn value(&self, vote: Vote) -> Option<&Entry> {
         let here = self
             .from(vote.slot)
@@ -120,8 +126,9 @@ impl ExecutedSlots {
 }
 
 impl Pbft {
-    /// Most bytes of executed values that stay in memory now. They make way for what a snapshot copies before it changes: to get that
-    /// memory from the kernel took sixteen replicas a sixth of their machine, for seconds.
+    /// The current limit on the bytes of cached values. It shrinks while a snapshot is being saved, to free
+    /// memory for the snapshot's copy-on-write. Getting that memory from the kernel cost sixteen replicas a
+    /// sixth of their machine for seconds.
     pub(super) fn past_bytes_max(&self) -> usize {
         let is_saving = self.checkpoints.snapshot < self.checkpoints.asked_snapshot;
         let bytes_max = self.options.cache_bytes_max / if is_saving { BESIDE_SNAPSHOT } else { 1 };
@@ -161,7 +168,7 @@ mod tests {
         );
     }
     #[test]
-    fn the_room_for_values_grows_by_an_eighth_of_what_is_executed() {
+    fn the_cache_grows_by_an_eighth_of_the_executed_bytes() {
         let (mut past, body) = (ExecutedSlots::default(), Body::new(vec![1; 1 << 20].into()));
         let mut mebibytes_after = |slots: std::ops::RangeInclusive<u64>| {
             for slot in slots {

@@ -1,42 +1,47 @@
-//! Whether a primary serves each in turn: "a fair share for each client" (Clement and others, "Making Byzantine Fault Tolerant Systems
-//! Tolerate Byzantine Faults", NSDI 2009, 4.3).
+//! Detects a PBFT primary that starves one origin (a node or client that submits batches). The goal is "a
+//! fair share for each client" (Clement and others, "Making Byzantine Fault Tolerant Systems Tolerate
+//! Byzantine Faults", NSDI 2009, 4.3).
 //!
-//! A correct primary gives whoever waits one slot in turn (`schedule`). So somebody whose batch it was told of, and who gets no slot while
-//! another gets one after another, is passed over. How many batches somebody has lined up does not count, nor how long they wait: of that,
-//! others may be told anything.
+//! A correct primary gives the waiting origins one slot each in rotation (`schedule`). So an origin is being
+//! skipped if the primary knows its batch, and it gets no slot while another origin gets several. Queue
+//! lengths and waiting times are not used, because an origin may show different batches to different
+//! replicas.
 //!
-//! What counts is what was executed, in the order of the slots: no primary hides by telling of them in another order.
+//! Only executed slots count, in slot order, so a primary cannot hide by sending its pre-prepares in another
+//! order.
 //!
-//! A backup complains if one origin gets no slot while another gets three, spread over time. Counting starts once the backup's copy of the
-//! batch must have reached the primary: after an eighth of the timeout or twice the slot latency, whichever is longer. Slots assigned while
-//! many bytes are in flight do not count, because the other batch may not have fitted.
+//! A backup complains if one origin gets no slot while another gets three, spread over time. Counting starts
+//! once the backup's copy of the batch must have reached the primary: after an eighth of the timeout or twice
+//! the slot latency, whichever is longer. Slots assigned while many bytes are in flight do not count, because
+//! the other batch may not have fitted.
 
 use super::schedule::NOBODY;
 use quorate_core::base::{Instant, NodeId, SortedMap};
 use std::time::Duration;
 
-/// So many turns of another, one after another, are more than one's share.
+/// How many slots another origin must get in a row before the waiting origin counts as skipped.
 const TURNS: usize = 3;
-/// Turns are at least a quarter of the time apart that the primary has to hear of a batch. A machine that has stood still hands out many slots
-/// at once, in whatever order it reads what has come, and nobody is passed over by that.
+/// Slots count separately only if they are at least `hears_within / APART` apart. After a pause, a correct
+/// primary assigns many slots at once, in whatever order it reads its input, and that is not unfair.
 const APART: u32 = 4;
 
-/// When one of them got slots, as the assignments came here.
+/// When one origin got slots, by the arrival times of the pre-prepares.
 #[derive(Clone, Copy, Debug, Default)]
 struct Served {
     last: Instant,
-    /// The newest last.
+    /// The last slots that count as turns, oldest first.
     turns: [Instant; TURNS],
 }
 
-/// Who got slots in this view.
+/// The origins that got slots in this view.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Turns {
     served: SortedMap<NodeId, Served>,
 }
 
 impl Turns {
-    /// A batch of `node` was executed. `turn`: when its slot was assigned, if that was one (`Place::is_turn`).
+    /// Records that a batch of `node` was executed. `turn` is when its slot was assigned, if the slot counts
+    /// for fairness (`Place::is_turn`).
     pub fn serve(&mut self, now: Instant, node: NodeId, turn: Option<Instant>, hears_within: Duration) {
         let served = self.served.entry(node).or_default();
         served.last = served.last.max(turn.unwrap_or(now));
@@ -45,7 +50,8 @@ impl Turns {
             served.turns[TURNS - 1] = at;
         }
     }
-    /// Whether `node` gets no slot while another gets one after another, by a primary that must have heard of its batch within so long.
+    /// Whether `node` has got no slot while another origin got several. The primary must have received the
+    /// batch of `node` within `hears_within` of `relayed_at`.
     pub fn pass_over(&self, node: NodeId, relayed_at: Instant, hears_within: Duration) -> bool {
         let last = self.served.get(&node).map_or(Instant::ZERO, |served| served.last);
         let since = relayed_at.max(last).after(hears_within);
@@ -61,7 +67,7 @@ mod tests {
     const WITHIN: Duration = Duration::from_millis(8);
     const VICTIM: NodeId = NodeId(1);
 
-    /// Whether the victim is passed over after slots of these nodes, so many milliseconds apart.
+    /// Whether the victim counts as skipped after the `served` nodes got slots, `pause_ms` apart.
     fn passes_over(pause_ms: u64, served: &[u8]) -> bool {
         let (mut turns, mut now) = (Turns::default(), Instant::ZERO);
         for node in served {
@@ -72,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn who_gets_nothing_while_another_gets_slot_after_slot_is_passed_over() {
+    fn an_origin_is_skipped_if_another_gets_several_slots_in_a_row() {
         assert!(!passes_over(1, &[2; 13]) && passes_over(1, &[2; 14]));
         assert!(!passes_over(20, &[2; 2]) && passes_over(20, &[2; 3]));
         assert!(!passes_over(0, &[2; 99]), "all at once, by a machine that stood still");
@@ -83,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_primary_did_not_tell_here_is_held_against_nobody() {
+    fn slots_without_a_pre_prepare_here_do_not_count_as_turns() {
         let (mut turns, later) = (Turns::default(), |ms| Instant::ZERO.after(Duration::from_millis(ms)));
         (0..99).for_each(|ms| turns.serve(later(ms), NodeId(2), None, WITHIN));
         assert!(!turns.pass_over(VICTIM, Instant::ZERO, WITHIN));

@@ -112,7 +112,8 @@ impl Pbft {
         self.reading.values().any(|(other, _)| *other == peer)
     }
 
-    /// Sends what the log has returned for `to`, and goes on with its backlog. Without `votes`, it has asked for all that is decided.
+    /// Sends the values that the log has returned for `to`, and continues with that peer's queued requests.
+    /// Empty `votes` mean that the peer asked for all decided values.
     pub(super) fn answer_from_log(
         &mut self,
         now: Instant,
@@ -156,19 +157,20 @@ impl Pbft {
         }
     }
 
-    /// A value with its body, of a slot that is open or was executed not long ago.
+    /// Returns the value with its body, if its slot is open or was executed recently.
     pub(super) fn value_in_memory(&self, vote: Vote) -> Option<&Entry> {
         let open = self.slots.get(vote.slot).and_then(|place| place.whole_value(vote.digest));
         open.map(|proposal| &proposal.entry).or_else(|| self.past.value(vote))
     }
 
-    /// Whether the own log may have a value that has left memory.
+    /// Whether the local log may have a value that has left memory.
     fn is_stored(&self, vote: Vote) -> bool {
         let has_passed = |place: &Place| place.stored.contains(&vote.digest);
         self.past.has(vote) || self.slots.get(vote.slot).is_some_and(has_passed)
     }
 
-    /// Reads single values back from the own log for a peer, beginning with the first: it asks again for what does not come.
+    /// Reads the requested values from the log for a peer, starting with the first. The peer asks again for
+    /// any that do not arrive.
     fn read_for(&mut self, to: NodeId, votes: Vec<Vote>, out: &mut Outbox) {
         let slots = || votes.iter().map(|vote| vote.slot);
         let (Some(from), Some(last)) = (slots().min(), slots().max()) else { return };
@@ -182,7 +184,7 @@ impl Pbft {
         }
     }
 
-    /// What was read for a peer that had asked for just these values.
+    /// Sends a peer those of the values read from the log that it requested.
     fn give_read(&mut self, to: NodeId, votes: &[Vote], found: Fetched, out: &mut Outbox) {
         let Fetched::Entries(mut entries) = found else { return };
         let vote_of = |entry: &Entry| Vote { slot: entry.slot, digest: pbft::digest(entry) };
@@ -200,7 +202,7 @@ impl Pbft {
             let vote = Vote { slot: entry.slot, digest: pbft::digest(&entry) };
             let wanted = self.is_wanted(vote);
             let Some(place) = self.slots.get_mut(vote.slot) else {
-                // A value that a new view is about to begin with.
+                // The value may be one that a pending new view must start with.
                 if wanted {
                     learned = true;
                     self.slots.keep(vote, Proposal { entry, ..Proposal::default() }, true);
@@ -212,7 +214,8 @@ impl Pbft {
                 continue;
             }
             let is_known = place.knows(vote.digest);
-            // A view begins with all its values at hand or not at all.
+            // Values for a new view are exempt from the memory limit, because the view cannot begin without
+            // all of them.
             if !wanted && !self.has_space_for(vote.slot, entry.body.len()) {
                 continue;
             }
@@ -224,12 +227,12 @@ impl Pbft {
             self.note_decision(now, vote, out);
             self.execute(now, out);
         }
-        // Only news is followed by a question, and only to whom it came from: else each answer would bring a question to all, and each
-        // of those an answer.
+        // Only new information triggers a further request, and only to the peer that supplied it. Otherwise
+        // each answer would cause a request to all peers, and each of those another answer.
         if learned {
             self.try_begin(now, Some(from), out);
         }
         self.execute(now, out);
-        self.go_on(now, from, before < self.executed || (is_answer && learned), out);
+        self.request_more(now, from, before < self.executed || (is_answer && learned), out);
     }
 }

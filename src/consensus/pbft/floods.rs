@@ -1,18 +1,24 @@
-//! A member that floods is barred: for a while it has no link to this replica, and what it says is not even received (Clement and others,
-//! "Making Byzantine Fault Tolerant Systems Tolerate Byzantine Faults", NSDI 2009, 5.2).
+//! Detects and blocks PBFT members that flood this replica. A blocked member is disconnected for a while, so
+//! its messages are not even received (Clement and others, "Making Byzantine Fault Tolerant Systems Tolerate
+//! Byzantine Faults", NSDI 2009, 5.2).
 //!
-//! Aardvark counts all messages. Here only *waste* counts, what neither tells nor is answered, for a correct replica may have much more to
-//! say than others. Correct ones waste too when a group is in trouble, but all alike: so a flood is much waste, and many times that of all
-//! but `f`. A bar proves nothing, and is short, as it may hit a correct replica that a lying primary has led astray.
+//! Aardvark counts all messages. Here only *useless* messages count, which neither change the state nor get
+//! an answer, because a correct replica may have much more to send than others. Correct replicas also send
+//! useless messages when the group is in trouble, but all at similar rates. So a flood is a large number of
+//! useless messages, and many times more than all but `f` members send. A block proves nothing and is short,
+//! because it may hit a correct replica that a Byzantine primary has misled.
 //!
-//! Whoever was barred lately is complained of as primary, also of a view that has not begun: `f` of them in a row would else be waited for
-//! with a patience that doubles.
+//! A replica complains about a primary that it has recently blocked, even before that primary's view has
+//! begun. Otherwise it would wait for up to `f` such primaries in a row, with a timeout that doubles each
+//! time.
 //!
-//! A long message counts up to 16 times. A member is flooding if its count in one second exceeds 256 plus eight times the `(f + 1)`th
-//! highest count among members. At most `f` members are blocked at a time, and a lagging replica blocks nobody.
+//! A long message counts up to 16 times. A member is flooding if its count in one second exceeds 256 plus
+//! eight times the `(f + 1)`th highest count among members. At most `f` members are blocked at a time, and a
+//! lagging replica blocks nobody.
 //!
-//! A primary's assignments and a member's own batches never count, because `performance` and `requests` bound them. Requests relayed to the
-//! primary do not count either: a correct backup relays whatever it receives, and a Byzantine origin can make all of it arrive too late.
+//! A primary's assignments and a member's own batches never count, because `performance` and `requests` bound
+//! them. Requests relayed to the primary do not count either: a correct backup relays whatever it receives,
+//! and a Byzantine sender can make all of it arrive too late.
 
 use super::Pbft;
 use super::peers::PeerStatus;
@@ -22,35 +28,41 @@ use quorate_core::wire::Entry;
 use quorate_core::wire::pbft::{MacVotes, Message, Phase};
 use std::time::Duration;
 
-/// For so long a member is barred.
+/// How long a flooding member is blocked.
 pub const BLOCK_TIME: Duration = Duration::from_secs(3);
-/// For so long after that it is not wanted as primary.
+/// How long after a block the member is rejected as primary.
 const DISTRUST: Duration = Duration::from_secs(10);
-/// Who floods again within that time is barred for longer: each return costs a flood, and all that it has missed.
+/// How long a member is blocked if it floods again within `DISTRUST`. This is longer because each return
+/// costs another flood, and the resending of everything that the member has missed.
 const REPEAT_BLOCK_TIME: Duration = Duration::from_secs(8);
-/// Waste is summed over so much time.
+/// The period over which useless messages are counted.
 const SPAN: Duration = Duration::from_secs(1);
-/// So much anybody may waste in it, and so many times what a correct replica does beside that.
+/// In one period, a member may send `USELESS_MAX` useless messages, plus `TIMES_MAX` times as many as a
+/// correct replica.
 const USELESS_MAX: usize = 256;
 const TIMES_MAX: usize = 8;
-/// A link that was silent may deliver the waste of that time at once, of this many spans at most.
+/// A connection that was silent may deliver the useless messages of that time at once, for at most this many
+/// periods.
 const SILENT_SPANS_MAX: u64 = 30;
-/// A message counts once, and once more for so many bytes, but so often at most: a few long ones are no flood.
+/// A message counts once, and once more per `BYTES_PER_WEIGHT`, but at most `WEIGHT_MAX` times, because a few
+/// long messages are not a flood.
 const BYTES_PER_WEIGHT: usize = 4 << 10;
 const WEIGHT_MAX: usize = 16;
-/// Words about what is farther away are waste, or a liar could count on for ever.
+/// Votes further than this from the current view or slot do not count as progress. Otherwise a Byzantine
+/// replica could send ever higher numbers for free.
 const VIEWS_APART_MAX: u64 = 2;
 const SLOTS_APART_MAX: u64 = 1 << 15;
 
-/// What one member has said.
+/// The message counts of one member.
 #[derive(Clone, Debug, Default)]
 struct Account {
     useless: usize,
-    /// The newest that it has accepted, committed, executed and made a checkpoint of.
+    /// The newest view and slot that the member has reported as accepted, committed, executed and
+    /// checkpointed.
     newest: [(View, Slot); 4],
     blocked_until: Instant,
     heard: Option<Instant>,
-    /// The waste that its last silence excuses, and until when.
+    /// How many useless messages the member's last silence excuses, and until when.
     backlog: (usize, Instant),
 }
 
@@ -58,7 +70,7 @@ impl Account {
     fn hear(&mut self, now: Instant, executed: Slot) {
         let spans = match self.heard.replace(now).map(|at| at.max(self.blocked_until)) {
             Some(before) if before.after(SPAN) <= now => now.since(before).as_secs() / SPAN.as_secs(),
-            // The group has been at work, and this replica cannot tell for how long it has not heard the member.
+            // The group has been active, and this replica cannot tell how long the member has been silent.
             None if Slot(0) < executed => SILENT_SPANS_MAX,
             _ => return,
         };
@@ -66,18 +78,19 @@ impl Account {
     }
 }
 
-/// What the others have wasted lately.
+/// The recent useless messages of all peers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Floods {
     accounts: SortedMap<NodeId, Account>,
     since: Instant,
-    /// So much more each may waste, for it was asked.
+    /// An extra allowance for each peer, for answers to this replica's requests.
     asked: usize,
-    /// The primary of the last view that had begun, and when that was left: much may still be on its way from it, and to it.
+    /// The primary of the last active view, and when that view was left. Many messages from and to it may
+    /// still be in flight.
     pub former: (NodeId, Instant),
-    /// Who was barred lately.
+    /// The members that were blocked recently.
     distrusted: NodeSet,
-    /// Votes that were not known before.
+    /// The number of new votes received so far.
     pub votes: u64,
 }
 
@@ -93,18 +106,18 @@ impl Floods {
             self.accounts.values_mut().for_each(|account| account.useless = 0);
         }
     }
-    /// Bars of long ago are held against nobody.
+    /// Forgets the blocks that ended more than `DISTRUST` ago.
     pub fn forgive(&mut self, now: Instant) {
         let is_recent = |node: &NodeId| now < self.accounts[node].blocked_until.after(DISTRUST);
         self.distrusted = self.distrusted.iter().filter(is_recent).collect();
     }
-    /// Bars a member, and says until when.
+    /// Blocks a member, and returns when the block ends.
     fn block(&mut self, now: Instant, node: NodeId) -> Instant {
         let until = now.after(if self.distrusted.insert(node) { BLOCK_TIME } else { REPEAT_BLOCK_TIME });
         self.accounts.entry(node).or_default().blocked_until = until;
         until
     }
-    /// Counts waste. Whether that makes it a flood.
+    /// Counts a useless message, and returns whether its sender is now flooding.
     fn charge(&mut self, now: Instant, node: NodeId, weight: usize, faulty: usize) -> bool {
         self.renew(now);
         let account = self.accounts.entry(node).or_default();
@@ -119,7 +132,8 @@ impl Floods {
     }
 }
 
-/// How far its sender has come by this message, and in which of [`Account::newest`].
+/// Returns the view and slot that a message shows its sender to have reached, with the matching index into
+/// [`Account::newest`].
 fn reach(message: &Message, own: View) -> Option<(usize, View, Slot)> {
     let (phase, view, votes) = match message {
         Message::Prepare { view, votes } => (Phase::Prepare, view, votes),
@@ -160,14 +174,15 @@ fn weight(message: &Message) -> usize {
 }
 
 impl Pbft {
-    /// Whether this view's primary was barred lately. If more were than may lie, it was not their fault.
+    /// Whether this view's primary was blocked recently. If more than `f` members were, the blocks are
+    /// disregarded, because some of them hit correct members.
     pub(super) fn has_primary_flooded(&self) -> bool {
         let distrusted = self.floods.distrusted;
         distrusted.contains(self.primary()) && distrusted.len() <= self.quorum.f()
     }
 
-    /// Takes a member's message, unless it is barred, and bars it if that was one too many.
-    pub(super) fn weigh(&mut self, now: Instant, from: NodeId, message: Message, out: &mut Outbox) {
+    /// Handles a member's message unless the member is blocked, and blocks it if the message makes a flood.
+    pub(super) fn receive_metered(&mut self, now: Instant, from: NodeId, message: Message, out: &mut Outbox) {
         let account = self.floods.accounts.entry(from).or_default();
         if now < account.blocked_until {
             return;
@@ -177,7 +192,7 @@ impl Pbft {
         if !self.active && self.floods.former.0 == self.me {
             self.floods.former.1 = now;
         }
-        if self.is_due(now, from, &message) || self.goes_on(from, &message) {
+        if self.is_due(now, from, &message) || self.shows_progress(from, &message) {
             return self.on_message(now, from, message, out);
         }
         let (weight, before) = (weight(&message), self.effects(out));
@@ -189,7 +204,8 @@ impl Pbft {
         }
     }
 
-    /// Who is behind cannot, in slots or by an epoch, nor who has too few others to compare with: after a start links come up one by one.
+    /// Whether this replica can tell which messages are useless. It cannot while it lags, in slots or by an
+    /// epoch, or while it has too few peers to compare, as when connections come up one by one after a start.
     fn can_count_useless(&self, now: Instant) -> bool {
         let is_in_sync = |status: &PeerStatus| self.is_fresh(now, status) && status.executed <= self.executed;
         let in_sync = self.peers.statuses().filter(|(_, status)| is_in_sync(status)).count();
@@ -198,7 +214,8 @@ impl Pbft {
             && self.boundary() != Some(self.executed)
     }
 
-    /// What has other bounds: a primary is judged by what it gets done (`pace`), and each origin has its share (`requests`).
+    /// Whether a message is exempt because other limits cover it. A primary is measured by its throughput
+    /// (`pace`), and each sender of batches has its own quota (`requests`).
     fn is_due(&self, now: Instant, from: NodeId, message: &Message) -> bool {
         let (former, left) = self.floods.former;
         let leads = |node| {
@@ -209,28 +226,30 @@ impl Pbft {
         match message {
             Message::PrePrepare { .. } | Message::Collected(_) | Message::Shown { .. } => leads(from),
             Message::Request { batch } if batch.origin.node == from => !self.requests.is_forger(now, from),
-            // A correct backup passes on whatever it is shown, and a liar can see to it that all of that comes too late.
+            // A correct backup relays whatever it receives, and a Byzantine sender can make all of it arrive
+            // too late.
             Message::Request { .. } => leads(self.me),
             _ => false,
         }
     }
 
-    /// Whether it has come farther than it had said. Over a slow link all words come too late, and after a pause of this replica too early.
-    fn goes_on(&mut self, from: NodeId, message: &Message) -> bool {
+    /// Whether the message shows new progress by its sender. Such a message is exempt, because all votes
+    /// arrive too late over a slow link, and too early after a pause of this replica.
+    fn shows_progress(&mut self, from: NodeId, message: &Message) -> bool {
         let Some((kind, view, slot)) = reach(message, self.view) else { return false };
-        // All views of long ago, and so of earlier epochs, count as one.
+        // All old views, including those of earlier epochs, count as one.
         let view = view.max(View(self.view.0.saturating_sub(VIEWS_APART_MAX)));
         let newest = &mut self.floods.accounts.entry(from).or_default().newest[kind];
         let is_near = view.0.abs_diff(self.view.0) <= VIEWS_APART_MAX
             && slot.0.abs_diff(self.executed.0) <= SLOTS_APART_MAX;
-        let goes_on = *newest < (view, slot) && is_near;
-        if goes_on {
+        let shows_progress = *newest < (view, slot) && is_near;
+        if shows_progress {
             *newest = (view, slot);
         }
-        goes_on
+        shows_progress
     }
 
-    /// Changes with every message that tells something or is answered.
+    /// A value that changes with every message that affects the state or gets an answer.
     fn effects(&self, out: &Outbox) -> impl PartialEq + use<> {
         let asked = out.sends.len()
             + out.records.len()

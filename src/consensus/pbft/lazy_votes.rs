@@ -1,16 +1,18 @@
-//! Votes for which nobody waits. A native client that has nothing else under way names those whose replies it waits for
-//! ([`Batch::awaited`](quorate_core::wire::Batch::awaited)), `f + 1` of them. These have to know at once that all have accepted the slot. The others
-//! are told of it together with what comes next, or after a moment, and so execute and reply to several slots at a time.
+//! Defers the PBFT votes for which no client is waiting. A native client with only one batch in flight names
+//! the `f + 1` replicas whose replies it awaits ([`Batch::awaited`](quorate_core::wire::Batch::awaited)).
+//! These must learn at once that all replicas have accepted the slot. The others get the votes together with
+//! later ones or after a short delay, and so execute and reply to several slots at a time.
 //!
-//! Nobody but that client may be kept waiting by it. So whoever is told of a vote is told of all before it, and everybody is told of everything
-//! once a batch of anybody else is under way. It lasts for as long as the fast path holds: a commit of anybody, or a replica that is late,
-//! ends it.
+//! Deferral may delay only that client. So a replica that is sent a vote is also sent all earlier ones, and
+//! all votes go out as soon as another client's batch is in flight. Deferral lasts only while the fast path
+//! holds: any commit or late replica ends it.
 //!
-//! Where votes are collected (`collect`) it is the primary that tells the others later, with its next pre-prepare. If that brings the client's
-//! next batch they see that it has its answer, and do not reply.
+//! If the primary collects the votes (`collect`), it forwards them to the other replicas with its next
+//! pre-prepare. If that carries the client's next batch, they see that the client has its answer, and do not
+//! reply.
 //!
-//! With one command in flight, thread wake-ups dominate latency, and most are caused by messages that nobody is waiting for. Deferral is
-//! off with `group.fast_reads`, because fast reads query every replica.
+//! With one command in flight, thread wake-ups dominate latency, and most are caused by messages that nobody
+//! is waiting for. Deferral is off with `group.fast_reads`, because fast reads query every replica.
 
 use super::slots::Place;
 use super::{Pbft, Vote};
@@ -20,33 +22,35 @@ use quorate_core::wire::Entry;
 use quorate_core::wire::pbft::{Collected, Message, Phase};
 use std::time::Duration;
 
-/// For so long at most somebody is not told of a vote: about twenty lone commands take that. One who is waited for and does not reply keeps its
-/// client waiting for so long, once or twice.
+/// The longest time for which a vote is deferred: about twenty sequential commands. An awaited replica that
+/// does not reply delays its client by this much, once or twice.
 pub const DEFERRAL_MAX: Duration = bft::DEFERRAL_MAX;
-/// Nor of more votes than these.
+/// The maximum number of deferred votes.
 const VOTES_MAX: usize = 32;
-/// Everybody is told with the first vote in each span of so many milliseconds of the primary's stamps. So all backups choose the same slot,
-/// whose receivers wake once for them, and no time-out has to wake anybody.
+/// The primary's timestamps are divided into periods of this many milliseconds, and the first vote of each
+/// period flushes the deferred votes. So all backups flush at the same slot, the receivers wake only once,
+/// and no timer has to fire.
 const BEAT_MS: u64 = 4;
 
-/// What some have not been told of.
+/// The votes that some replicas have not been sent yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct DeferredVotes {
     votes: Vec<Vote>,
     /// The replicas that have been sent all of `votes`.
     sent_to: NodeSet,
-    /// While collector: that all have voted, and for whom.
+    /// While collector: the deferred certificates of unanimous slots, with their receivers.
     unsent: Vec<(NodeId, Collected)>,
     since: Instant,
-    /// No commit was heard of a later slot: that spares looking for one after each burst.
+    /// The highest slot for which a commit has arrived. It saves searching for commits after each turn.
     pub committed: Slot,
-    /// Origin and floor of the newest batch whose signature or tag held here. To be accepted is not enough: what can have no effect is, whoever
-    /// has made it up (`client_macs`).
+    /// The origin (client and request stream) of the newest batch whose signature or MAC was verified here,
+    /// and that origin's lowest pending sequence number. Acceptance is not enough, because a batch that can
+    /// have no effect is accepted even if it is forged (`client_macs`).
     pub min_pending: (Origin, u64),
 }
 
 impl DeferredVotes {
-    /// Another view asks for other votes.
+    /// Drops the deferred votes of the view that is being left.
     pub fn leave_view(&mut self) {
         self.votes.clear();
         self.unsent.clear();
@@ -55,7 +59,8 @@ impl DeferredVotes {
     pub fn deadline(&self) -> Option<Instant> {
         (!self.votes.is_empty() || !self.unsent.is_empty()).then(|| self.since.after(DEFERRAL_MAX))
     }
-    /// Passes votes on, now or later. What they prove others have written, and the own vote was counted when that was durable.
+    /// Forwards collected votes at once if `to` is awaited, and otherwise later. They need not wait for the
+    /// log: the voters have written them, and this replica's own vote was counted only once it was durable.
     pub fn tell(&mut self, now: Instant, to: NodeId, awaited: NodeSet, what: Collected, out: &mut Outbox) {
         if awaited.contains(to) {
             return out.send(Target::One(to), Message::Collected(what));
@@ -70,7 +75,7 @@ impl DeferredVotes {
 }
 
 impl Place {
-    /// Whose replies to what was assigned here are waited for; nobody's in particular when that is empty.
+    /// The replicas whose replies to this slot's batch the client awaits. Empty if it has named none.
     pub(super) fn awaited(&self) -> NodeSet {
         let assigned = self.assigned.and_then(|digest| self.value(digest));
         assigned.map_or(NodeSet::default(), |proposal| proposal.awaited)
@@ -78,8 +83,9 @@ impl Place {
 }
 
 impl Pbft {
-    /// Says what was accepted here in this burst: now to those who have to know, to the others when it is time.
-    pub(super) fn say_accepted(&mut self, now: Instant, out: &mut Outbox) {
+    /// Sends this turn's prepares to the awaited replicas, and the deferred ones to the others when they are
+    /// due.
+    pub(super) fn send_prepares(&mut self, now: Instant, out: &mut Outbox) {
         let (votes, missed) = (&self.pending_output.prepares, &self.deferred.votes);
         if votes.is_empty() && missed.is_empty() {
             return;
@@ -90,14 +96,14 @@ impl Pbft {
             return;
         }
         for node in to.iter().filter(|node| !missed.is_empty() && !self.deferred.sent_to.contains(*node)) {
-            self.say(Target::One(node), Message::Prepare { view, votes: missed.clone() }, out);
+            self.send_logged(Target::One(node), Message::Prepare { view, votes: missed.clone() }, out);
         }
         if to == all {
             self.deferred.votes.clear();
             return self.vote(Phase::Prepare, votes, out);
         }
         for node in to.iter() {
-            self.say(Target::One(node), Message::Prepare { view, votes: votes.clone() }, out);
+            self.send_logged(Target::One(node), Message::Prepare { view, votes: votes.clone() }, out);
         }
         if missed.is_empty() {
             self.deferred.since = now;
@@ -106,13 +112,13 @@ impl Pbft {
         self.deferred.votes.extend(votes);
     }
 
-    /// Whether its origin has said, with a later batch, that it has its answer to this one.
+    /// Whether a later batch from the same client shows that it already has the reply to this entry.
     pub fn is_answered(&self, entry: &Entry) -> bool {
         let (origin, min_pending) = self.deferred.min_pending;
         origin == entry.origin && entry.sequence < min_pending
     }
 
-    /// Whether everybody is told of everything now, with these votes or without any.
+    /// Whether all deferred votes must now be sent to all peers, together with `votes`, which may be empty.
     fn ends_deferral(&self, now: Instant, votes: &[Vote]) -> bool {
         let missed = &self.deferred.votes;
         let spans_beats = |(first, last)| self.beat_of(first) != self.beat_of(last);
@@ -132,7 +138,8 @@ impl Pbft {
         Some(self.slots.get(vote.slot)?.value(vote.digest)?.entry.stamp.0 / BEAT_MS)
     }
 
-    /// Who has to know at once of what this collector passes on: everybody, unless that is the decision of the only slot that was under way.
+    /// The replicas to which the collector must forward these votes at once. That is all of them, unless the
+    /// votes decide the only slot in flight.
     pub(super) fn awaited_of_collector(&self, passed_on: &[(Phase, Vote)]) -> NodeSet {
         let all = self.others().collect();
         let is_alone = |slot| slot == self.executed && slot == self.assigned && self.options.defers_votes;
@@ -142,7 +149,8 @@ impl Pbft {
             _ => all,
         }
     }
-    /// Passes on what nobody has waited for, when it is time or the next pre-prepare, which leaves `after` this ticket, takes it along.
+    /// Sends the collector's deferred certificates if they are due or can travel with a new pre-prepare. They
+    /// wait for the same log record (`after`) as that pre-prepare.
     pub(super) fn flush_unsent(&mut self, now: Instant, after: Ticket, out: &mut Outbox) {
         if !self.pending_output.fresh.is_empty() || self.deferred.deadline().is_some_and(|at| at <= now) {
             for (to, collected) in std::mem::take(&mut self.deferred.unsent) {
@@ -151,7 +159,7 @@ impl Pbft {
         }
     }
 
-    /// Who of `all` has to know of these votes now.
+    /// Those of `all` that must get these votes now.
     fn awaited(&self, votes: &[Vote], all: NodeSet) -> NodeSet {
         let mut to = NodeSet::default();
         for vote in votes {
@@ -164,7 +172,8 @@ impl Pbft {
         }
         if self.serves_one() { NodeSet(to.0 & all.0) } else { all }
     }
-    /// Whether all batches that are under way here are of one client. What it has made somebody doubt or miss must hold up nobody else.
+    /// Whether all batches in flight are from one client. A doubt or a missing value that one client causes
+    /// must not delay any other.
     fn serves_one(&self) -> bool {
         let assigned =
             |place: &Place| place.assigned.and_then(|digest| Some(place.value(digest)?.entry.origin));

@@ -1,32 +1,48 @@
-//! PBFT, as in Miguel Castro and Barbara Liskov, "Practical Byzantine Fault Tolerance and Proactive Recovery", TOCS 20(4), 2002
-//! (sections are cited where they are obeyed): a group that stays right while `f` of its `n >= 3f + 1` replicas lie.
+//! PBFT: consensus that tolerates `f` Byzantine replicas among `n >= 3f + 1`. It follows Miguel Castro and
+//! Barbara Liskov, "Practical Byzantine Fault Tolerance and Proactive Recovery", TOCS 20(4), 2002, whose
+//! sections are cited at the code that implements them.
 //!
-//! [`Pbft`] is one replica of one group. It is told facts and writes what it wants into an outbox; it never waits, never fails,
-//! never reads a clock. One file a concern:
+//! [`Pbft`] is one replica of one group. It takes inputs and fills an outbox. It never blocks, fails or reads
+//! a clock.
 //!
-//! - `registered`: the entry in the registry. `settings`: the options that follow from a configuration.
-//! - `slots`: the window of slots under agreement, `by_slot`: how one is found.
-//! - `normal`: pre-prepare, prepare, commit, execution (4.3). `output`: when what it has to say is said, and what it has to write written.
-//!   `early_pre_prepare`: pre-prepares that do not wait for the primary's disk. `deliver`: what is executed, on its way to the store.
-//! - `fast`: a value that all have accepted needs no commits. `lazy_votes`: who need not know that at once. `collect`: votes by way of the
-//!   primary, where replicas are many.
-//! - `requests`: what waits to be ordered, a fair share for each node, and since when (4.3, 4.4; Aardvark 4.3). `schedule`: who is next.
-//! - `checked`: signatures that somebody has looked at before. `client_macs`: batches of native clients that nobody has signed.
-//! - `performance`: what a primary that is slow is held against, `fairness`: one that is unfair (Aardvark 4.3). `floods`: who says too much.
-//!   `timestamps`: whether its time is believable.
-//! - `checkpoint`: equal states become stable, and what lies below is forgotten (4.2, 4.3).
-//! - `view_change`, `new_view`: another primary, and what its view begins with (4.5, figure 4).
-//! - `executed`, `catch_up`, `transfer`: what a replica has missed, from any other, believed only with `f + 1` voices or a certificate (4.6,
-//!   6.2). `peers`: where the others stand, and what each was told already.
+//! A *slot* is the paper's sequence number. An *epoch* is a period with one membership. The *origin* of a
+//! batch is the node or client that submitted it. A *native client* speaks this protocol directly and
+//! compares the replicas' replies. The *store* is the state machine, which applies executed entries
+//! asynchronously. A *ticket* numbers a log record, so that a message can wait until the record is durable.
+//!
+//! # Modules
+//! - `registered`: the entry in the protocol registry. `settings`: derives the options from the
+//!   configuration.
+//! - `slots`: the window of slots under agreement. `by_slot`: the map that holds them.
+//! - `normal`: pre-prepare, prepare, commit and execution (4.3). `output`: when messages are sent and records
+//!   are written. `early_pre_prepare`: pre-prepares that do not wait for the primary's disk. `deliver`: hands
+//!   executed entries to the store.
+//! - `fast`: decides without commits if all replicas have accepted a value. `lazy_votes`: defers votes for
+//!   which nobody waits. `collect`: routes votes through the primary in large groups.
+//! - `requests`: the pending batches, with a fair share for each node (4.3, 4.4; Aardvark 4.3). `schedule`:
+//!   which batch gets the next slot.
+//! - `checked`: signatures that were verified in advance. `client_macs`: batches of native clients that carry
+//!   MACs instead of a signature.
+//! - `performance` and `fairness`: detect a slow or unfair primary (Aardvark 4.3). `floods`: blocks members
+//!   that send too many useless messages. `timestamps`: checks the primary's timestamps.
+//! - `checkpoint`: stable checkpoints and garbage collection (4.2, 4.3).
+//! - `view_change`, `new_view`: replace the primary, and choose the values that the new view starts with
+//!   (4.5, figure 4).
+//! - `executed`, `catch_up`, `transfer`: fetch missed decisions or state from any peer, and trust them only
+//!   with `f + 1` matching statements or a certificate (4.6, 6.2). `peers`: each peer's status, and what it
+//!   has already been sent.
 //! - `quiescence`: an idle group stops its status messages.
-//! - `epochs`: members come and go, keys change.
-//! - `evidence`: signed words that contradict each other. `attacks`: what a replica that lies would say, for tests.
-//! - `recover`: a start from what was stored. `status`: what others see of a replica. `state_hash`: what a model checker compares.
+//! - `epochs`: changes of members and keys.
+//! - `evidence`: proofs of faults, made of contradictory signed statements. `attacks`: Byzantine behaviour,
+//!   for tests.
+//! - `recover`: restarts from the log. `status`: the status that a replica reports. `state_hash`: the state
+//!   that the model checker compares.
 //!
 //! # What waits for durability
-//! Everything that speaks of a slot or a view, but an `early_pre_prepare` pre-prepare, which is no vote. Own votes are counted when they are durable.
-//! So a replica that crashes and returns is a slow one, not a liar, and all of them may lose power at once. (As published, PBFT keeps
-//! this in memory.)
+//! Every message about a slot or a view waits until its record is durable. The exception is an early
+//! pre-prepare (`early_pre_prepare`), which is not a vote. A replica also counts its own votes only once they
+//! are durable. So a replica that crashes and restarts is merely slow, not Byzantine, and all replicas may
+//! lose power at once. (As published, PBFT keeps this state in memory.)
 
 pub mod attacks;
 mod by_slot;
@@ -105,17 +121,18 @@ use signing::Signing;
 use slots::Slots;
 use std::collections::VecDeque;
 use transfer::Transfer;
-use view_change::Changing;
+use view_change::ViewChangeState;
 
-/// No peer may speak of a view, slot or offset beyond this: so numbers can be added to without overflow.
+/// The limit on any view, slot or offset in a peer's message, so that additions cannot overflow.
 const NUMBER_MAX: u64 = 1 << 62;
 
-/// The lane of batches that order reads: they carry no commands, and the store never sees their origin.
+/// The request stream (`Origin::lane`) of the batches that order reads. They carry no commands, and the store
+/// never sees their origin.
 pub(super) const READ_LANE: u8 = u8::MAX;
 
-/// Something of the own that counts once it is durable.
+/// One of this replica's own votes, which counts once its record is durable.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Spoken {
+enum OwnVote {
     Accepted { view: View, vote: Vote },
     Prepared { view: View, vote: Vote },
     Checkpoint { vote: Vote },
@@ -129,43 +146,47 @@ pub struct Pbft {
     group: GroupId,
     me: NodeId,
     boot: u64,
-    /// Of the present epoch. Rising; the primary of its view number `v` is the one at `(v + leader_offset) mod n`.
+    /// The members of the current epoch, in ascending order. The primary of view number `v` is at index
+    /// `(v + leader_offset) mod n`.
     members: Vec<NodeId>,
-    /// Equal at all replicas.
+    /// Shifts the rotation of primaries. Equal on all replicas.
     leader_offset: usize,
     quorum: Quorum,
     keys: Keyring,
     epochs: Epochs,
 
-    /// The view entered, or being changed to. Rises; a record is written in the step that changes it.
+    /// The current view, or the target of the running view change. It only increases, and the step that
+    /// changes it also writes a record.
     view: View,
-    /// Whether it has begun.
+    /// Whether `view` has begun. False during a view change.
     active: bool,
     slots: Slots,
-    /// The newest executed slot: on its way to the store (`deliver`), or there. Rises.
+    /// The newest executed slot. It only increases. The store may not have applied it yet (`deliver`).
     executed: Slot,
     /// The timestamp of the entry at `executed`.
     stamp: Stamp,
     past: ExecutedSlots,
     delivery: Delivery,
-    /// Errands to the log for values that have left memory, and for whom: at most one each, this replica's own store among them. With what it
-    /// asked for, if not for all that is decided.
+    /// The running disk reads of values that have left memory. Each has the peer that it serves, or this
+    /// replica if it serves the store, and the requested votes. No votes means all decided values. There is
+    /// at most one read per node.
     reading: SortedMap<JobId, (NodeId, Vec<Vote>)>,
     fetches: fetch::Fetches,
-    /// Decided before this life, for the store to apply again; executed in the first burst.
+    /// Entries that were decided before the restart and that the store must apply again. They are executed in
+    /// the first turn.
     replayed: Option<VecDeque<(Digest, Entry)>>,
 
-    /// The last slot that the present view's own beginning assigned.
+    /// The last slot that the current view's new-view assigned.
     begun: Slot,
-    /// Up to here, the high water mark at most, what the view began with was accepted.
+    /// The new-view's assignments have been accepted up to this slot, which is at most the high watermark.
     bound: Slot,
     /// While primary: the last slot assigned.
     assigned: Slot,
-    /// While primary: the last stamp assigned.
+    /// While primary: the last timestamp assigned.
     assigned_timestamp: Stamp,
-    /// While primary: what will be assigned when its turn comes.
+    /// While primary: the batches that wait for a slot.
     schedule: Schedule,
-    /// What this primary has assigned takes long.
+    /// While primary: the assigned slots are taking long to be decided.
     is_slow: bool,
     early: Early,
     pending_output: PendingOutput,
@@ -173,40 +194,42 @@ pub struct Pbft {
     collecting: Collecting,
     fast: Fast,
     deferred: DeferredVotes,
-    /// Own words on their way to the disk. Invariant: tickets rise.
-    unspoken: VecDeque<(Ticket, Spoken)>,
+    /// This replica's own votes whose records are not yet durable. Invariant: the tickets ascend.
+    undurable_votes: VecDeque<(Ticket, OwnVote)>,
 
     requests: Requests,
     client_macs: ClientMacs,
     checkpoints: Checkpoints,
-    changing: Changing,
+    changing: ViewChangeState,
     pace: Pace,
-    /// Somebody says that more is executed than this replica can get to know in this view.
+    /// A peer reports executed slots that this replica cannot learn in the current view.
     falls_behind: bool,
-    /// Somebody waits here for longer than the patience.
+    /// A pending request has waited longer than the view-change timeout.
     is_late: bool,
-    /// The primary seemed to pass somebody over at the last look, and when it was found to, lately.
+    /// Whether the primary seemed to skip an origin at the last check, and when it was recently found to be
+    /// unfair.
     seems_unfair: bool,
     unfair_at: Option<Instant>,
-    /// What the present view began with, for those who missed it.
+    /// The new-view message of the current view, for peers that missed it.
     new_view: Option<SharedView>,
     peers: Peers,
     floods: Floods,
     transfer: Transfer,
     evidence: Evidence,
-    /// Of the signatures in what comes next, those that hold by these keys: looked at before their turn (`checked`).
+    /// Signatures in the upcoming input that have already been verified, each with the key that was used
+    /// (`checked`).
     pub(super) checks: Vec<Check>,
-    /// The wall clock, as last told.
+    /// The latest wall-clock time that this replica was given.
     clock: Stamp,
     log_time: timestamps::LogTime,
-    /// Since when this replica is going down in order, in this view.
+    /// When this replica began its graceful shutdown in this view.
     draining: Option<Instant>,
-    /// What the own log has room for, and when the own view was left for want of it last.
+    /// How much space the log has, and when this replica last gave up being primary for lack of space.
     log_space: LogSpace,
     passed_on_at: Option<Instant>,
-    /// When it last left one because an operator wished it.
+    /// When this replica last gave up being primary at an operator's request.
     handed_over_at: Option<Instant>,
-    /// Votes of views to come: only a canary keeps any.
+    /// Votes for future views. Only a canary (a deliberate bug, for tests) keeps any.
     ahead: Vec<Vote>,
     next_job: JobId,
     quiescence: Quiescence,
@@ -226,7 +249,7 @@ impl Protocol for Pbft {
                     out.refuse(crate::Refused::Batch(batch), why);
                 }
             }
-            // However a member has sent it, it may be part of a flood.
+            // A member's request counts towards flood detection, whichever input it arrives as.
             Input::Request { from, batch } if from != self.me && self.members.contains(&from) => {
                 self.receive(now, from, Message::Request { batch }, out);
             }
@@ -237,7 +260,7 @@ impl Protocol for Pbft {
             Input::Applied { slot } => self.delivery.applied(slot),
             Input::Digested { slot, digest } => self.digested(slot, digest, out),
             Input::Fetched { job, found } => match self.reading.remove(&job) {
-                Some((to, _)) if to == self.me => self.read_on(found, out),
+                Some((to, _)) if to == self.me => self.deliver_fetched(found, out),
                 Some((to, votes)) => self.answer_from_log(now, to, &votes, found, out),
                 None => self.fetched(job, found, out),
             },
@@ -259,24 +282,24 @@ impl Protocol for Pbft {
 
     fn settle(&mut self, now: Instant, out: &mut Outbox) {
         self.replay(out);
-        self.cross(now, out);
+        self.try_enter_epoch(now, out);
         if !self.is_member() {
             self.quiescence.wake();
             return self.execute(now, out);
         }
         self.leave_faulty_view(now, out);
         self.resign(now, out);
-        self.accept_risen(now, out);
-        self.hold_no_longer(now, out);
+        self.accept_after_window_moved(now, out);
+        self.release_held_commits(now, out);
         self.execute(now, out);
         self.pad();
-        self.pump(now, out);
-        self.see_own_pace(now);
+        self.assign_slots(now, out);
+        self.check_own_pace(now);
         self.order_kept(now, out);
-        self.relent(now, out);
+        self.withdraw_complaint(now, out);
         self.pace.waits(now, self.requests.len() != 0);
-        self.speak(now, out);
-        self.peers.stands(now, self.stands());
+        self.flush_output(now, out);
+        self.peers.awaits_progress(now, self.awaits_progress());
         if self.is_left_out() {
             self.peers.leaves_out(self.executed);
         }
@@ -300,7 +323,9 @@ impl Protocol for Pbft {
         self.deferred.check(self.is_primary());
         assert!(self.is_primary() || (self.collecting.passes_on.is_empty() && self.signing.is_done()));
         self.schedule.check();
-        assert!(self.unspoken.iter().zip(self.unspoken.iter().skip(1)).all(|(a, b)| a.0 <= b.0));
+        assert!(
+            self.undurable_votes.iter().zip(self.undurable_votes.iter().skip(1)).all(|(a, b)| a.0 <= b.0)
+        );
         self.requests.check();
         self.changing.check(self.view, self.active);
         self.check_quiescence();
@@ -310,7 +335,7 @@ impl Protocol for Pbft {
 impl Pbft {
     /// The earliest timer other than that of the status message.
     fn work_deadline(&self) -> Option<Instant> {
-        let hope = self.changing.hopes_until.filter(|_| self.primary() == self.me);
+        let hope = self.changing.grace_until.filter(|_| self.primary() == self.me);
         let changing = self.changing.deadline;
         let (held, show, signs) = (self.fast.deadline(), self.show_at(), self.signs_at());
         let (deferred, round) = (self.deferred.deadline(), self.schedule.rounds.deadline());
@@ -319,7 +344,7 @@ impl Pbft {
         all.into_iter().flatten().min()
     }
 
-    /// Takes a peer's message. What it says is not yet believed.
+    /// Handles a peer's message, which is not yet validated.
     fn receive(&mut self, now: Instant, from: NodeId, message: Message, out: &mut Outbox) {
         let is_peer = from != self.me && self.members.contains(&from) && self.is_member();
         let message = match message {
@@ -331,9 +356,9 @@ impl Pbft {
             }
             message => message,
         };
-        // Links know members and clients alone, so whoever is no member here is one of an epoch before or to come.
+        // Only members and clients can connect, so any other sender belongs to an earlier or later epoch.
         if is_peer {
-            self.weigh(now, from, message, out);
+            self.receive_metered(now, from, message, out);
         }
     }
 
@@ -380,7 +405,8 @@ impl Pbft {
         }
     }
 
-    /// Who leads a view of this epoch: "the primary of a view is the replica p such that p = v mod n" (TOCS 2002, 4.1).
+    /// The primary of a view of this epoch: "the primary of a view is the replica p such that p = v mod n"
+    /// (TOCS 2002, 4.1).
     fn primary_of(&self, view: View) -> NodeId {
         self.members[primary_index(view, self.leader_offset, self.members.len())]
     }
@@ -395,8 +421,9 @@ impl Pbft {
         let me = self.me;
         self.members.iter().copied().filter(move |node| *node != me)
     }
-    /// A message that waits for everything written so far. Whatever it speaks of is among that.
-    fn say(&self, to: Target, message: Message, out: &mut Outbox) {
+    /// Sends a message once all records written so far are durable. They include every record that the
+    /// message depends on.
+    fn send_logged(&self, to: Target, message: Message, out: &mut Outbox) {
         let ticket = out.last_ticket();
         out.send_after(ticket, to, message);
     }
@@ -405,39 +432,39 @@ impl Pbft {
         self.next_job
     }
 
-    /// Own words become durable: they count.
+    /// Counts this replica's own votes whose records have become durable.
     fn durable(&mut self, now: Instant, ticket: Ticket, out: &mut Outbox) {
-        while let Some(&(at, spoken)) = self.unspoken.front()
+        while let Some(&(at, own_vote)) = self.undurable_votes.front()
             && at <= ticket
         {
-            self.unspoken.pop_front();
-            self.spoken(now, spoken, out);
+            self.undurable_votes.pop_front();
+            self.count_own_vote(now, own_vote, out);
         }
     }
 
-    fn spoken(&mut self, now: Instant, spoken: Spoken, out: &mut Outbox) {
-        match spoken {
-            Spoken::Accepted { view, vote } if view == self.view && self.active => {
+    fn count_own_vote(&mut self, now: Instant, own_vote: OwnVote, out: &mut Outbox) {
+        match own_vote {
+            OwnVote::Accepted { view, vote } if view == self.view && self.active => {
                 if let Some(place) = self.slots.get_mut(vote.slot) {
                     place.prepares.add(self.me, vote.digest);
                 }
                 self.has_written(vote.slot);
                 self.check_prepared(now, vote.slot, out);
             }
-            Spoken::Prepared { view, vote } if view == self.view && self.active => {
+            OwnVote::Prepared { view, vote } if view == self.view && self.active => {
                 if let Some(place) = self.slots.get_mut(vote.slot) {
                     place.commits.add(self.me, vote.digest);
                 }
-                self.convince(Phase::Commit, vote);
+                self.forward_again(Phase::Commit, vote);
                 self.check_committed(now, vote.slot, out);
             }
-            Spoken::Checkpoint { vote } => {
+            OwnVote::Checkpoint { vote } => {
                 self.count_checkpoint(self.me, vote, out);
                 self.check_checkpoint_votes(vote.slot, out);
-                self.succeed(vote, out);
+                self.send_epoch_vote(vote, out);
             }
-            // Of a view that was left meanwhile: what was written still stands in P and Q.
-            Spoken::Accepted { .. } | Spoken::Prepared { .. } => (),
+            // The replica has left that view in the meantime. The vote remains in P and Q.
+            OwnVote::Accepted { .. } | OwnVote::Prepared { .. } => (),
         }
     }
 
@@ -448,8 +475,8 @@ impl Pbft {
         if self.primary_timeout_at().is_some_and(|at| at <= now) {
             self.on_primary_timeout(now, out);
         }
-        if self.changing.hopes_until.is_some_and(|at| at <= now) {
-            self.changing.hopes_until = None;
+        if self.changing.grace_until.is_some_and(|at| at <= now) {
+            self.changing.grace_until = None;
             self.try_begin(now, None, out);
         }
         if self.show_at().is_some_and(|at| at <= now) {
@@ -457,12 +484,12 @@ impl Pbft {
         }
         if self.peers.status_at() <= now {
             self.check_performance(now);
-            self.look_for_heir(now);
+            self.check_drain_timeout(now);
             self.follow_stranded(now, out);
             self.suspect_mac_clients(now);
-            self.look_at_signatures(now, out);
+            self.sample_signatures(now, out);
             if !self.announce_idle(now, out) {
-                self.say_status(now, out);
+                self.send_status(now, out);
             }
             self.ask_again(now, out);
             self.consider_complaints(now, out);
@@ -470,7 +497,7 @@ impl Pbft {
     }
 }
 
-/// Whether a proposal may be proposed: what a core answers when it may not.
+/// Whether a batch was admitted for ordering, or else why it was refused.
 type Admitted = Result<(), RefusalKind>;
 
 /// The position of a view's primary among `members` replicas.
@@ -478,7 +505,6 @@ fn primary_index(view: View, leader_offset: usize, members: usize) -> usize {
     ((view.number() + leader_offset as u64) % members as u64) as usize
 }
 
-/// Nodes as a set.
 fn set(nodes: &[NodeId]) -> NodeSet {
     nodes.iter().copied().collect()
 }

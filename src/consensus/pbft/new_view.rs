@@ -1,21 +1,26 @@
-//! What a new view begins with: the decision of Castro and Liskov (TOCS 2002, figure 4), as a function of the view-changes alone.
+//! Chooses the checkpoint and values with which a new PBFT view starts. This is the decision procedure of
+//! Castro and Liskov (TOCS 2002, figure 4), a pure function of the view-change messages.
 //!
-//! The new primary computes it to know whether it can begin, and every backup computes it again from the same view-changes. A claim
-//! that something prepared is believed only if a quorum does not contradict it (A1) and a weak quorum, so a correct replica, had
-//! accepted that value in that view or later (A2): prepares are not signed, so the claim alone proves nothing.
+//! The new primary runs it to see whether the view can begin, and every backup repeats it on the same
+//! view-changes. Prepares are not signed, so a claim that a value was prepared proves nothing by itself. It
+//! counts only if a quorum does not contradict it (A1), and if `f + 1` replicas, and so a correct one,
+//! accepted the value in that view or later (A2).
 //!
-//! What all have accepted is decided too (`fast`), and perhaps nobody says that it prepared. So a value counts as well that `f + 1` accepted
-//! in a later view than the one that prepared: if all accepted one, so many say so among any quorum, and no correct replica has
-//! accepted another since. In the same view the prepared one counts: a correct replica accepted that and nothing else there, so
-//! not all have accepted the other.
+//! A value that all replicas accepted is also decided (`fast`), although no replica may report it as
+//! prepared. So a value also counts if `f + 1` replicas accepted it in a later view than the prepared one. If
+//! all accepted a value, any quorum has `f + 1` that report it, and no correct replica has accepted another
+//! since. Within the same view the prepared value wins: a correct replica accepted only that value there, so
+//! the other was not unanimous.
 //!
-//! The view starts at the oldest checkpoint that its view-changes allow. All later slots are agreed again, so a lagging replica can follow
-//! any quorum and does not depend on the `f + 1` replicas that reached a later checkpoint. A Byzantine view-change can contradict a
-//! prepared value and so rule out an older start. The primary then waits up to half a timeout for more view-changes.
+//! The view starts at the oldest checkpoint that its view-changes allow. All later slots are agreed again, so
+//! a lagging replica can follow any quorum and does not depend on the `f + 1` replicas that reached a later
+//! checkpoint. A Byzantine view-change can contradict a prepared value and so rule out an older start. The
+//! primary then waits up to half a timeout for more view-changes.
 //!
-//! The starting checkpoint is not automatically stable. Possibly only one correct replica has reached it. The low watermark rises to it
-//! only if `f + 1` view-changes show that their senders have garbage-collected the slots below, which a correct replica does only for a
-//! stable checkpoint. So a prepared value stays in P and Q until a quorum has passed it (canary `pbft-start-is-stable`).
+//! The starting checkpoint is not automatically stable. Possibly only one correct replica has reached it. The
+//! low watermark rises to it only if `f + 1` view-changes show that their senders have garbage-collected the
+//! slots below, which a correct replica does only for a stable checkpoint. So a prepared value stays in P and
+//! Q until a quorum has passed it (canary `pbft-start-is-stable`).
 
 use crate::bft::Quorum;
 use quorate_core::base::canary::{self, Canary};
@@ -23,7 +28,7 @@ use quorate_core::base::{Arrange, Digest, Slot, View};
 use quorate_core::wire::pbft::{Change, NULL, Vote};
 use std::cmp::Reverse;
 
-/// What a view begins with.
+/// The checkpoint and values with which a view starts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Choice {
     /// The state to start from; slot 0 for the empty one.
@@ -32,10 +37,11 @@ pub struct Choice {
     pub values: Vec<Vote>,
 }
 
-/// `None` while the view-changes at hand do not decide every slot: more have to come.
+/// Returns the start of the new view, or `None` if more view-changes are needed to determine every slot.
 ///
-/// The oldest checkpoint that will do is taken. Above it the new view agrees on every slot once more, so that whoever is behind gets there
-/// with a quorum of this view; beyond a later checkpoint, which perhaps `f + 1` alone have reached, it would depend on each of these.
+/// It takes the oldest checkpoint that works. The new view agrees again on every later slot, so a lagging
+/// replica can catch up with any quorum. With a later checkpoint, which perhaps only `f + 1` replicas have
+/// reached, it would depend on each of them.
 pub fn choose(changes: &[&Change], quorum: Quorum, window: u64) -> Option<Choice> {
     if changes.len() < quorum.strong() {
         return None;
@@ -43,13 +49,14 @@ pub fn choose(changes: &[&Change], quorum: Quorum, window: u64) -> Option<Choice
     checkpoints(changes, quorum).into_iter().find_map(|checkpoint| above(checkpoint, changes, quorum, window))
 }
 
-/// The oldest checkpoint that a view could begin above if every slot behind it were decided.
+/// The oldest checkpoint from which a view could start if all later slots were determined.
 pub(crate) fn oldest(changes: &[&Change], quorum: Quorum) -> Option<Slot> {
     checkpoints(changes, quorum).first().map(|vote| vote.slot)
 }
 
-/// Whether a quorum is known to have been at this checkpoint: among `f + 1` that have forgotten what lies below it one is correct. That a
-/// view begins above it says less: there one correct replica has reached it, and with liars nobody else.
+/// Whether a quorum is known to have reached this checkpoint: `f + 1` replicas have discarded the slots below
+/// it, and one of them is correct. Being chosen as a view's start proves less, namely that one correct
+/// replica has reached it.
 pub(crate) fn is_certified(checkpoint: Slot, changes: &[&Change], quorum: Quorum) -> bool {
     let beyond = changes.iter().filter(|change| checkpoint <= change.stable).count();
     quorum.weak() <= beyond || canary::on(Canary::StartIsStable)
@@ -70,8 +77,8 @@ fn above(checkpoint: Vote, changes: &[&Change], quorum: Quorum, window: u64) -> 
     if canary::on(Canary::HolesStayEmpty) {
         values.retain(|vote| vote.digest != NULL);
     }
-    // Holes at the end assign nothing that a primary could not assign as well. A null that somebody has prepared, or `f + 1` accepted, is no
-    // hole: it may be what is decided there.
+    // Trailing gaps are dropped, because the primary can assign those slots normally. A null value that some
+    // replica has prepared, or that `f + 1` have accepted, is not a gap, because it may have been decided.
     let is_hole = |vote: &Vote| {
         vote.digest == NULL
             && !changes
@@ -86,8 +93,8 @@ fn above(checkpoint: Vote, changes: &[&Change], quorum: Quorum, window: u64) -> 
     Some(Choice { checkpoint, values })
 }
 
-/// The checkpoints that a correct replica holds, and beyond which a quorum has not collected what it knows; so nothing above their window
-/// can have been decided either. Rising.
+/// The possible starting checkpoints, in ascending order. Each is held by a correct replica, and a quorum has
+/// not garbage-collected beyond it. So no slot above its window can have been decided.
 fn checkpoints(changes: &[&Change], quorum: Quorum) -> Vec<Vote> {
     let all = changes.iter().flat_map(|change| &change.checkpoints);
     let attested =
@@ -99,7 +106,7 @@ fn checkpoints(changes: &[&Change], quorum: Quorum) -> Vec<Vote> {
     all
 }
 
-/// The value for one slot.
+/// Chooses the value for one slot, or returns `None` if the view-changes do not determine it.
 fn value(changes: &[&Change], quorum: Quorum, slot: Slot) -> Option<Digest> {
     let at = |change: &Change| change.prepared_at(slot).map(|p| (p.vote.digest, p.view));
     let mut claims: Vec<(View, Digest)> =
@@ -127,9 +134,9 @@ fn value(changes: &[&Change], quorum: Quorum, slot: Slot) -> Option<Digest> {
     };
     let prepared = claims.iter().find(|claim| unopposed(claim) && attested(claim)).copied();
     let accepted = accepted_last(changes, quorum, slot);
-    // B: "2f+1 messages have no entry for n": no quorum has committed to anything there. Nor to what was overtaken: a correct replica
-    // has accepted something else in a later view. Without that, a value could stand in the way for ever of which nobody tells any more
-    // that it was accepted.
+    // B: "2f+1 messages have no entry for n", so no quorum has committed a value there. An entry also counts
+    // as absent if a correct replica has accepted a value in a later view. Otherwise an old prepared value
+    // whose acceptances nobody reports any more could block the view change for ever.
     let is_none = |change: &Change| {
         let overtaken = |view: View| accepted.is_some_and(|(later, _)| view < later);
         at(change).is_none_or(|(_, view)| overtaken(view))
@@ -146,7 +153,8 @@ fn value(changes: &[&Change], quorum: Quorum, slot: Slot) -> Option<Digest> {
     Some(accepted.or(prepared).map_or(NULL, |(_, digest)| digest))
 }
 
-/// The value that `f + 1` say they have accepted, in the latest view that so many reach. If every replica has accepted one, it is this.
+/// Returns the value that `f + 1` replicas report as accepted, with the latest view for which that many do.
+/// If every replica has accepted one value, it is this one.
 fn accepted_last(changes: &[&Change], quorum: Quorum, slot: Slot) -> Option<(View, Digest)> {
     if canary::on(Canary::FastForgotten) || canary::on(Canary::OlderPreparedWins) {
         return None;
@@ -189,21 +197,21 @@ mod tests {
     }
 
     #[test]
-    fn nothing_prepared_begins_empty_and_fewer_than_a_quorum_decide_nothing() {
+    fn a_choice_needs_a_quorum_and_is_empty_if_nothing_was_prepared() {
         let changes = [change(1, 0, &[], &[]), change(2, 0, &[], &[(1, 5, 0)]), change(3, 0, &[], &[])];
         assert_eq!(values(&changes), Some(vec![]));
         assert_eq!(values(&changes[..2]), None);
     }
 
     #[test]
-    fn what_may_be_decided_is_chosen_and_holes_are_null() {
+    fn possibly_decided_values_are_chosen_and_gaps_are_null() {
         let (p, q) = ([(3, 7, 2)], [(3, 7, 2)]);
         let changes = [change(1, 0, &p, &q), change(2, 0, &[], &q), change(3, 0, &[], &[])];
         assert_eq!(values(&changes), Some(vec![0, 0, 7]));
     }
 
     #[test]
-    fn a_null_that_prepared_stays_null() {
+    fn a_prepared_null_stays_null() {
         let (p, q) = ([(1, 7, 2), (2, 0, 2)], [(1, 7, 2), (2, 0, 2)]);
         let changes = [change(1, 0, &p, &q), change(2, 0, &p[..1], &q), change(3, 0, &[], &[])];
         assert_eq!(values(&changes), Some(vec![7, 0]), "slot 2 may be decided: nothing else can stand there");
@@ -221,9 +229,9 @@ mod tests {
         ]
     }
 
-    /// A2: one liar claims that its value prepared in a late view.
+    /// A2: one Byzantine replica claims that its value was prepared in a late view.
     #[test]
-    fn a_fabricated_claim_is_not_believed_and_the_slot_waits_for_who_can_decide_it() {
+    fn a_fabricated_claim_is_ignored_and_the_choice_waits_for_more_view_changes() {
         let mut changes = fabricated().to_vec();
         assert_eq!(values(&changes), None, "two honest ones and a liar do not decide");
         changes.push(change(4, 0, &[(1, 5, 1)], &[(1, 5, 1)]));
@@ -257,9 +265,10 @@ mod tests {
         assert_eq!(chosen, Some(vec![5]), "which may not be what was decided");
     }
 
-    /// Everybody accepted 5 in the first view, and one replica, which is not heard, has executed it. The liar, last, says something else.
+    /// All replicas accepted 5 in the first view, and one, whose view-change is missing, has executed it. The
+    /// last replica is Byzantine and reports something else.
     #[test]
-    fn what_all_may_have_accepted_is_chosen_though_nobody_says_that_it_prepared() {
+    fn a_possibly_unanimous_value_is_chosen_although_none_reports_it_prepared() {
         let q = [(1, 5, 1)];
         let changes = [change(1, 0, &[], &q), change(2, 0, &[], &q), change(3, 0, &[], &[(1, 9, 8)])];
         assert_eq!(values(&changes), Some(vec![5]));
@@ -270,9 +279,10 @@ mod tests {
         assert_eq!(values(&nulls), Some(vec![5, 0]), "a null can be decided like any value");
     }
 
-    /// One replica alone knows that 5 had prepared, and a view that began without it assigned 6, which nothing came of.
+    /// Only one replica knows that 5 was prepared. A view that began without that replica assigned 6, which
+    /// was never prepared.
     #[test]
-    fn what_was_overtaken_stands_in_nobodys_way() {
+    fn a_superseded_prepared_value_does_not_block_the_choice() {
         let (p, q) = ([(1, 5, 1)], [(1, 6, 3)]);
         let mut changes = [change(1, 0, &p, &p), change(2, 0, &[], &q), change(3, 0, &[], &q)];
         assert_eq!(values(&changes), Some(vec![6]));
@@ -280,7 +290,8 @@ mod tests {
         assert_eq!(values(&changes), None, "one alone may lie about what it accepted since");
     }
 
-    /// The primary of view 1 assigned 6 to one replica, and 5 to the others, a quorum with the liar, which now says that it accepted 6.
+    /// The primary of view 1 assigned 6 to one replica and 5 to the others. Those form a quorum with the
+    /// Byzantine replica, which now claims to have accepted 6.
     fn two_faced() -> [Change; 3] {
         [
             change(1, 0, &[(1, 5, 1)], &[(1, 5, 1)]),
@@ -290,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn of_one_view_the_prepared_value_counts_and_a_later_view_outweighs_it() {
+    fn a_prepared_value_wins_within_its_view_but_loses_to_a_later_view() {
         let mut changes = two_faced().to_vec();
         changes.push(change(4, 0, &[(1, 5, 1)], &[(1, 5, 1)]));
         assert_eq!(values(&changes), Some(vec![5]));
@@ -302,14 +313,15 @@ mod tests {
 
     #[cfg(feature = "canaries")]
     #[test]
-    fn what_f_plus_one_accepted_must_not_outweigh_what_prepared_in_the_same_view() {
+    fn f_plus_one_acceptances_must_not_outweigh_a_value_prepared_in_the_same_view() {
         let mut changes = two_faced().to_vec();
         changes.push(change(4, 0, &[(1, 5, 1)], &[(1, 5, 1)]));
         let chosen = canary::with(Canary::FastOverPrepared, || values(&changes));
         assert_eq!(chosen, Some(vec![6]), "although a quorum may have committed to 5");
     }
 
-    /// The liar, last, contradicts what prepared and vouches for what only one correct replica has come to.
+    /// The last replica is Byzantine. It contradicts the prepared values, and attests to a checkpoint that
+    /// only one correct replica has reached.
     #[test]
     fn a_fourth_view_change_may_allow_an_older_start_which_alone_makes_nothing_stable() {
         let all = [1, 2, 3, 4].map(|slot| (slot, 5, 1));

@@ -1,7 +1,10 @@
-//! The normal case: pre-prepare, prepare, commit, execution (TOCS 2002, 4.3).
+//! PBFT's normal case: pre-prepare, prepare, commit and execution (TOCS 2002, 4.3).
+//!
+//! A *slot* is the paper's sequence number. The *origin* of a batch is the node or client that submitted it.
+//! Each of a replica's own votes is logged first, and is sent and counted only once it is durable.
 
 use super::slots::{Counted, OPEN_OF_BACKUP};
-use super::{Admitted, NUMBER_MAX, Pbft, READ_LANE, Spoken};
+use super::{Admitted, NUMBER_MAX, OwnVote, Pbft, READ_LANE};
 use crate::bft::report_bad_request;
 use crate::{FaultKind, LogSpace, Outbox, RefusalKind};
 use quorate_core::base::canary::{self, Canary};
@@ -13,31 +16,34 @@ use quorate_core::wire::members::ReconfigRequest;
 use quorate_core::wire::pbft::{self, Message, NULL, Note, Phase, Proposal, Vote};
 use quorate_core::wire::{Batch, Entry, EntryKind};
 
-/// Bytes of bodies that a primary has under way while they take long: a slow disk writes them in about the shortest patience.
+/// The limit on the bytes in flight while slots are slow. A slow disk writes this much in about the shortest
+/// view-change timeout.
 const SLOW_BYTES_MAX: usize = 16 << 20;
 
-/// No correct primary assigns more slots in a message: what contradicts what is looked for among all of them.
+/// The maximum number of slots in one pre-prepare. It bounds the pairwise search for contradictions between
+/// two messages.
 pub(super) const PROPOSALS_MAX: usize = 1024;
 
 impl Pbft {
-    /// Lines up a batch of this node, while primary.
+    /// As primary, authenticates a batch that was submitted at this node, and queues it for a slot.
     pub(super) fn propose(&mut self, now: Instant, batch: Batch, out: &mut Outbox) -> Admitted {
         if !self.is_primary() {
             return Err(RefusalKind::NotLeader { leader: self.leader() });
         }
-        // Before anybody looks at its signature: one that sends them without end could else use up this replica's time.
+        // Check this before the signature, or a flood of batches could use up this replica's time.
         if self.requests.is_forger(now, batch.origin.node) || self.requests.is_full(batch.origin) {
             return Err(RefusalKind::Overloaded);
         }
-        // Whoever proposes a batch is its origin: what a client's tag vouches for, it vouches for here.
+        // A proposed batch comes directly from its origin, so the client's MAC has already been checked on
+        // this node.
         let is_mac_only = self.is_mac_only(&batch);
         if self.wants_signature(&batch) {
             return Err(RefusalKind::Unsigned);
         }
-        // A batch without commands and without an origin carries the stamp alone.
+        // A batch without commands or origin only carries a timestamp.
         let is_authentic = batch == Batch::default() || is_mac_only || self.is_authentic(&batch);
         if !is_authentic && !canary::on(Canary::ProposeUnchecked) {
-            // Whoever sent it could make no other replica believe it: nothing is assigned to it, and nobody waits for it (B11).
+            // No other replica would accept this batch, so it gets no slot and starts no timer (B11).
             self.requests.forged(now, batch.origin.node, batch.origin.node);
             report_bad_request(self.group, batch.origin.node, out);
             return Err(RefusalKind::Void);
@@ -45,16 +51,16 @@ impl Pbft {
         self.order(now, batch)
     }
 
-    /// Lines up a batch that is authentic for a slot, while primary.
+    /// As primary, queues an authenticated batch for a slot.
     pub(super) fn assign(&mut self, batch: Batch) -> Admitted {
         let is_empty = batch == Batch::default();
         if !is_empty && self.log_space == LogSpace::None {
             return Err(RefusalKind::Overloaded);
         }
-        // So `f` liars that keep theirs full leave as much to the others.
-        let bytes_max = self.under_way_max() / self.quorum.weak();
+        // So `f` Byzantine origins that fill their shares still leave a full share for the others.
+        let bytes_max = self.in_flight_bytes_max() / self.quorum.weak();
         self.requests.admit(&batch, (self.options.origin_batches_max, bytes_max))?;
-        if self.has_enough_under_way(&batch) {
+        if self.is_over_byte_budget(&batch) {
             return Err(RefusalKind::Overloaded);
         }
         self.requests.admitted(&batch);
@@ -62,22 +68,27 @@ impl Pbft {
         Ok(())
     }
 
-    /// The last slot that has a value in this view, or needs none any more.
+    /// The last slot that has a value in this view, or no longer needs one.
     pub(super) fn newest(&self) -> Slot {
         self.assigned.max(self.executed).max(self.slots.base())
     }
 
-    /// Whoever has got no later slot than this may have another now; `None`: nobody, for the log has no room.
+    /// An origin may get another slot only if its last slot is at most the returned one. `None` means that no
+    /// origin may, because the log is full.
     fn newest_max(&self) -> Option<Slot> {
-        let newest_max =
-            if self.requests.are_modest() { Slot(u64::MAX) } else { self.executed.max(self.slots.base()) };
+        let newest_max = if self.requests.has_no_greedy_origin() {
+            Slot(u64::MAX)
+        } else {
+            self.executed.max(self.slots.base())
+        };
         (self.log_space != LogSpace::None).then_some(newest_max)
     }
 
-    /// The next slot for whoever is next, if there is room in the window: "the primary does not assign beyond H".
+    /// Assigns the next slot to the next scheduled batch, if the window allows: "the primary does not assign
+    /// beyond H".
     fn next_proposal(&mut self, newest_max: Option<Slot>) -> Option<Proposal> {
         let slot = self.newest().next();
-        // What is decided there without this primary is of a later view.
+        // If the slot was decided without this primary, a later view has decided it.
         let is_decided = self.slots.get(slot).is_some_and(|place| place.committed.is_some());
         if !self.is_primary() || is_decided || !self.slots.contains(slot) || self.is_ahead_of_log() {
             return None;
@@ -95,44 +106,45 @@ impl Pbft {
         Some(Proposal { entry, signature, macs, awaited, early: self.assign_early() })
     }
 
-    /// Whether the batch must wait for others to be executed. One always finds room, whatever earlier views have left; so does an operator's,
-    /// which nobody may ask for again.
-    fn has_enough_under_way(&self, batch: &Batch) -> bool {
+    /// Whether the batch must wait until others are executed. A single batch is always admitted, whatever
+    /// earlier views have left in memory. So is an operator's batch, because nobody may resend it.
+    fn is_over_byte_budget(&self, batch: &Batch) -> bool {
         let bytes = self.slots.bytes() + self.schedule.bytes() + batch.body.len();
         let may_wait = !batch.body.is_empty() && batch.origin.node != OPERATOR;
         let is_alone = self.assigned <= self.executed && self.schedule.len() == 0;
-        self.under_way_max() < bytes && may_wait && !is_alone
+        self.in_flight_bytes_max() < bytes && may_wait && !is_alone
     }
-    /// While no more than so many bytes are under way, a correct primary has room for as many more of any origin, however slow its disk is.
+    /// While at most this many bytes are in flight, a correct primary can admit as many more from any origin,
+    /// however slow its disk is.
     pub(super) fn guaranteed_bytes(&self) -> usize {
         self.options.open_bytes_max.min(SLOW_BYTES_MAX) / self.quorum.weak() / 2
     }
-    /// Most bytes of bodies that are to be under way now.
-    fn under_way_max(&self) -> usize {
+    /// The current limit on the bytes of bodies in flight.
+    fn in_flight_bytes_max(&self) -> usize {
         let most = self.options.open_bytes_max;
         if self.is_slow { most.min(SLOW_BYTES_MAX) } else { most }
     }
 
-    /// Whether what this primary has assigned takes so long that its view may be left for it.
-    pub(super) fn see_own_pace(&mut self, now: Instant) {
+    /// Updates `is_slow`: whether this primary's slots take so long that it risks a view change.
+    pub(super) fn check_own_pace(&mut self, now: Instant) {
         let oldest = || self.slots.above(self.executed).find(|(_, place)| place.accepted);
         let timeout = self.changing.timeout.span() / 4;
         self.is_slow =
             self.is_primary() && oldest().is_some_and(|(_, place)| timeout <= now.since(place.since));
     }
 
-    /// Whether its origin signed it. The own batches need no check.
+    /// Whether the batch's origin has signed it. This node's own batches need no check.
     pub(super) fn is_authentic(&self, batch: &Batch) -> bool {
         batch.origin.node == self.me || self.is_signed(batch)
     }
 
-    /// Assigns slots to those who wait, one each in turn, and writes that.
-    pub(super) fn pump(&mut self, now: Instant, out: &mut Outbox) {
+    /// Assigns slots to the waiting batches, one per origin in rotation, and logs the assignments.
+    pub(super) fn assign_slots(&mut self, now: Instant, out: &mut Outbox) {
         if self.schedule.is_held(now) {
             return;
         }
         let newest_max = self.newest_max();
-        // The second bound keeps the wait well below the one at which backups complain (`pace`).
+        // The second bound keeps the wait well below the one at which backups complain (`performance`).
         let hold_max = (3 * self.peers.slots_take()).min(self.changing.timeout.span() / 8);
         while let Some(proposal) = self.next_proposal(newest_max) {
             let Entry { origin, body, .. } = &proposal.entry;
@@ -153,7 +165,7 @@ impl Pbft {
         }
     }
 
-    /// Assignments of this view, in as many messages as their bytes ask for, signed or not.
+    /// Packs this view's proposals into as many pre-prepare messages as the size limits require.
     pub(super) fn pre_prepares(
         &self,
         proposals: impl ExactSizeIterator<Item = Proposal>,
@@ -198,12 +210,13 @@ impl Pbft {
             out.fault(from, FaultKind::NotPrimary { view });
             return;
         }
-        // "it is in view v"; what belongs to a later view is asked for once that view has begun here (B18).
+        // "it is in view v". Messages of a later view are requested again once that view has begun here
+        // (B18).
         if view != self.view || !self.active {
             return;
         }
-        // The link's tag says whose words these are. The signature is for others, and may come later (`signing`); whether it is one is
-        // looked at now and then (`evidence`).
+        // The connection's MAC authenticates the sender. The signature only serves as evidence for others. It
+        // may arrive later (`signing`), and only samples are verified (`evidence`).
         if self.signs_at_once() && signature == Signature::NONE {
             out.fault(from, FaultKind::BadSignature);
             return;
@@ -234,7 +247,8 @@ impl Pbft {
         out: &mut Outbox,
     ) {
         if NUMBER_MAX <= vote.slot.0 || !self.slots.contains(vote.slot) {
-            // Ahead of a window that lags behind the primary's, or behind one that is ahead of it: asked for later.
+            // The slot is outside this replica's window, which may be behind or ahead of the primary's. It is
+            // requested later if needed.
             return;
         }
         let assigned = self.slots.get(vote.slot).and_then(|place| place.assigned);
@@ -251,13 +265,14 @@ impl Pbft {
             }
         } else if assigned.is_some() {
             if self.slots.get(vote.slot).is_some_and(|place| !place.accepted && !place.doubted) {
-                // The new view assigned it, and its value was missing.
+                // The new-view assigned this value, but its body was missing.
                 self.accept(now, vote, Some(proposal), out);
             }
             return;
         }
         if !self.has_space_for(vote.slot, proposal.entry.body.len()) {
-            // As if it were lost: told again once this replica has executed more, or by others when it is decided.
+            // Treat the proposal as lost. The primary resends it once this replica has executed more, or
+            // peers supply it after the decision.
             return;
         }
         if let Err(fault) = self.validate_proposal(&proposal) {
@@ -271,13 +286,15 @@ impl Pbft {
             }
             return;
         }
-        // The view began with something else there, and later ones have overruled it: whoever votes for this too says two things of a slot.
+        // The new-view assigned another value here, which later views have overruled. Voting for this one too
+        // would be an equivocation.
         if place.committed.is_some() && vote.slot <= self.begun {
             return;
         }
         place.assigned = Some(vote.digest);
         place.said = said.clone();
-        // "the pre-prepare of the primary counts as its prepare": at the primary once it is durable, like every own vote.
+        // "the pre-prepare of the primary counts as its prepare". The primary itself counts it once it is
+        // durable, like all of its own votes.
         if super::early_pre_prepare::is_prepare(&proposal) {
             place.prepares.add(from, vote.digest);
         }
@@ -293,14 +310,14 @@ impl Pbft {
         self.accept(now, vote, Some(proposal), out);
     }
 
-    /// Whether so many bytes more may be held for a slot that is not executed. What is executed next always may, for nothing else makes
-    /// room; and what is executed does not stay.
+    /// Whether the memory limit allows `bytes` more for `slot`. The next slot to execute is exempt, because
+    /// only execution frees memory. So are executed slots, whose bodies are dropped at once.
     pub(super) fn has_space_for(&self, slot: Slot, bytes: usize) -> bool {
         let most = OPEN_OF_BACKUP * self.options.open_bytes_max;
         slot <= self.executed.next() || self.slots.bytes() + bytes <= most
     }
 
-    /// Whether the value may stand at its slot: authentic (B17), and its stamp believable.
+    /// Checks that a proposal is well-formed and authentic (B17), and that its timestamp is plausible.
     fn validate_proposal(&self, proposal: &Proposal) -> Result<(), FaultKind> {
         let entry = &proposal.entry;
         if entry.term != Term::ZERO {
@@ -325,7 +342,8 @@ impl Pbft {
         }
     }
 
-    /// As `is_authentic`, for a batch that somebody else says is ours.
+    /// Verifies the batch's signature. Unlike `is_authentic`, it also checks batches that name this node as
+    /// their origin, because a peer may have forged them.
     pub(super) fn is_signed(&self, batch: &Batch) -> bool {
         if batch.origin.node == OPERATOR {
             return self.is_valid_reconfig(batch)
@@ -334,8 +352,8 @@ impl Pbft {
         self.has_signed(batch.origin.node, &pbft::signed_batch(self.group, batch), &batch.signature)
     }
 
-    /// Accepts an assignment: written first, counted and said when that is durable. `proposal` is not there for null and for a value
-    /// that is known.
+    /// Accepts an assignment. Logs it first, and counts and sends the prepare once the record is durable.
+    /// `proposal` is `None` for the null value and for a value that is already known.
     pub(super) fn accept(&mut self, now: Instant, vote: Vote, proposal: Option<Proposal>, out: &mut Outbox) {
         let (view, primary) = (self.view, self.primary());
         let is_primary = primary == self.me;
@@ -347,7 +365,8 @@ impl Pbft {
         let place = self.slots.at(vote.slot);
         assert_eq!(place.assigned, Some(vote.digest));
         assert!(!place.accepted);
-        // Another value could not be decided any more, and written behind the decided one it would be what the log gives back.
+        // Another value can no longer be decided. If it were logged after the decided one, the log would
+        // return it for this slot.
         if place.committed.is_some_and(|decided| decided != vote.digest) {
             return;
         }
@@ -366,7 +385,7 @@ impl Pbft {
             place.stored.push(vote.digest);
         }
         let ticket = self.note(note, out);
-        self.unspoken.push_back((ticket, Spoken::Accepted { view, vote }));
+        self.undurable_votes.push_back((ticket, OwnVote::Accepted { view, vote }));
         if !is_primary {
             self.pending_output.prepares.push(vote);
         }
@@ -375,8 +394,8 @@ impl Pbft {
         }
     }
 
-    /// Whether the primary has accepted what it has assigned. What its view began with may lie above its own high water mark; without its
-    /// word a quorum is one of others, or the next view's.
+    /// Whether the primary has accepted its own assignment of `slot`. The new-view may assign slots above the
+    /// primary's own high watermark. Those need a quorum of backups, or the next view.
     pub(super) fn primary_accepts(&self, slot: Slot) -> bool {
         if self.begun < slot {
             return true;
@@ -386,12 +405,12 @@ impl Pbft {
         own.is_none_or(|change| slot.0 <= change.stable.0.saturating_add(self.options.window))
     }
 
-    /// Whether the new-view stands for the primary's prepare of this slot.
+    /// Whether the new-view counts as the primary's prepare for this slot.
     pub(super) fn is_new_view_a_prepare(&self, slot: Slot) -> bool {
         self.slots.base() < slot && slot <= self.begun && self.primary_accepts(slot)
     }
 
-    /// Votes from their voter.
+    /// Counts votes that came directly from their voter.
     pub(super) fn count_votes(
         &mut self,
         now: Instant,
@@ -412,7 +431,8 @@ impl Pbft {
         }
     }
 
-    /// What these voters say in the present view. All are counted before anything follows: they may be more than a quorum (`fast`).
+    /// Counts the same vote from several voters in the current view. All are counted before acting, because
+    /// more than a quorum may enable the fast path (`fast`).
     pub(super) fn count_vote(
         &mut self,
         now: Instant,
@@ -435,7 +455,7 @@ impl Pbft {
         }
         if phase == Phase::Commit {
             self.deferred.committed = self.deferred.committed.max(vote.slot);
-            self.commit_too(now, vote, out);
+            self.send_held_commit(now, vote, out);
             return self.check_committed(now, vote.slot, out);
         }
         if place.assigned != Some(vote.digest) {
@@ -445,7 +465,7 @@ impl Pbft {
         self.check_prepared(now, vote.slot, out);
     }
 
-    /// Votes of a view that has not begun here are asked for once it has (B18).
+    /// Drops the votes of a view that has not begun here. They are requested again once it has (B18).
     fn ahead(&mut self, view: View, votes: &[Vote]) {
         if canary::on(Canary::KeepFutureViews) && self.view < view {
             self.ahead.extend_from_slice(votes);
@@ -460,7 +480,7 @@ impl Pbft {
         let Some(place) = self.slots.get_mut(slot) else { return };
         let Some(digest) = place.assigned.filter(|_| place.accepted) else { return };
         let accepted = place.prepares.count(digest) + usize::from(again);
-        // What a collector passes on is its own prepare too.
+        // Forwarding the prepares counts as the collector's own prepare, so that must be durable first.
         if accepted < strong || (is_collector && !place.prepares.has(me)) {
             return;
         }
@@ -474,19 +494,20 @@ impl Pbft {
         }
     }
 
-    /// Writes that a quorum has accepted the slot, and then says so: the commit.
+    /// Logs that the slot is prepared, and sends the commit once the record is durable.
     pub(super) fn prepare(&mut self, now: Instant, vote: Vote, out: &mut Outbox) {
         let view = self.view;
         self.slots.at(vote.slot).prepared = true;
         self.fast.commits(now, vote.slot, self.executed);
         self.counted(Phase::Prepare, vote);
         let ticket = self.note(Note::Prepared { view, vote }, out);
-        self.unspoken.push_back((ticket, Spoken::Prepared { view, vote }));
+        self.undurable_votes.push_back((ticket, OwnVote::Prepared { view, vote }));
         self.pending_output.commits.push(vote);
     }
 
-    /// A quorum's commits are enough, whatever this replica has seen of the prepares: at least f + 1 of them are correct ones' that
-    /// prepared it, which is what makes it committed (4.3).
+    /// Decides the slot if it has a quorum of commits, whatever prepares this replica has seen. At least f +
+    /// 1 of the commits are from correct replicas that prepared the value, which is the definition of
+    /// committed (4.3).
     pub(super) fn check_committed(&mut self, now: Instant, slot: Slot, out: &mut Outbox) {
         let strong = self.quorum.strong();
         let Some(place) = self.slots.get(slot).filter(|place| place.committed.is_none()) else { return };
@@ -505,7 +526,8 @@ impl Pbft {
         }
     }
 
-    /// The slot is decided. Nothing waits for the record: it spares a restart the asking.
+    /// Marks the slot as decided. Nothing waits for the record, which only saves asking peers after a
+    /// restart.
     pub(super) fn commit(&mut self, now: Instant, vote: Vote, out: &mut Outbox) {
         let place = self.slots.at(vote.slot);
         place.committed = Some(vote.digest);
@@ -514,7 +536,8 @@ impl Pbft {
         self.note_decision(now, vote, out);
     }
 
-    /// Writes that a slot is decided, with its value if that is not the last one of this slot on the disk: the log reads that one back.
+    /// Logs that a slot is decided. The record includes the value unless that is already the slot's last
+    /// value on disk, because the log returns the last one.
     pub(super) fn note_decision(&mut self, now: Instant, vote: Vote, out: &mut Outbox) {
         let place = self.slots.at(vote.slot);
         if place.committed != Some(vote.digest) || place.noted || !place.knows(vote.digest) {
@@ -531,24 +554,26 @@ impl Pbft {
         }
     }
 
-    /// Hands decided values to the store, in order and without holes, as fast as it applies them.
+    /// Hands decided values to the store, in order and without gaps, as fast as it applies them.
     pub(super) fn execute(&mut self, now: Instant, out: &mut Outbox) {
         while self.may_execute() {
             let slot = self.executed.next();
             let Some(place) = self.slots.get(slot) else { break };
             let Some(digest) = place.committed.filter(|digest| place.knows(*digest)) else { break };
-            // Its value may have come last, by whatever way. A checkpoint's record must never stand behind a hole.
+            // The value may have arrived after the decision, which is then not logged yet. A checkpoint's
+            // record must never follow a gap in the logged decisions.
             self.note_decision(now, Vote { slot, digest }, out);
             let entry = self.value_at(slot, digest);
             self.execute_one(now, digest, entry, out);
         }
         self.adopt_checkpoints(out);
         self.slots.collect(self.executed);
-        self.heed_store(now);
+        self.excuse_store_lag(now);
         self.deliver(out);
     }
 
-    /// What is decided at a slot. Null has no stamp of its own: that of what was executed before it.
+    /// The entry decided at `slot`. The null value has no timestamp, and gets that of the previous entry when
+    /// it is executed.
     fn value_at(&self, slot: Slot, digest: Digest) -> Entry {
         let null = || Entry { slot, ..Entry::default() };
         let known = self.slots.get(slot).and_then(|place| place.value(digest));
@@ -582,14 +607,14 @@ impl Pbft {
             self.changing.timeout.succeed(now);
         }
         self.answer_reads(&entry, out);
-        // A stamp never falls, also where a value of an earlier view stands behind one of a later view.
+        // Timestamps never decrease, even if a value from an earlier view follows one from a later view.
         let mut applied = Entry { stamp: self.stamp, ..entry.clone() };
         if entry.origin.lane == READ_LANE {
             let (kind, origin, sequence, min_pending) = (EntryKind::Empty, Origin::default(), 0, 0);
             applied = Entry { kind, origin, sequence, min_pending, body: Body::EMPTY, ..applied };
         }
         self.delivery.push(applied, is_shed.then_some(digest));
-        self.heed(now, &entry);
+        self.track_membership(now, &entry);
         let (entries_max, bytes_max) = (self.options.cache_entries_max, self.past_bytes_max());
         self.past.push(digest, entry, self.checkpoints.compacted, entries_max, bytes_max);
         if is_shed {
@@ -599,7 +624,7 @@ impl Pbft {
     }
 }
 
-/// The assignment that a proposal makes.
+/// The slot and digest of a proposal.
 pub(super) fn vote_of(proposal: &Proposal) -> Vote {
     Vote { slot: proposal.entry.slot, digest: pbft::digest(&proposal.entry) }
 }

@@ -1,15 +1,20 @@
-//! What a PBFT group can be tuned by, with what each knob costs.
+//! The tuning options of a PBFT group, with the cost of each.
 //!
 //! Memory is bounded in bytes as well as slots, because a window could otherwise hold 2,048 values of 1 MiB.
 //!
-//! - Values that the primary has assigned but not executed: 256 MiB (`open_bytes_max`). Beyond that, it reports overload.
+//! - Values that the primary has assigned but not executed: 256 MiB (`open_bytes_max`). Beyond that, it
+//!   reports overload.
 //! - Unexecuted values at a backup, which may lag: twice that. Beyond that, it treats them as lost.
-//! - Executed values (`executed`): the newest 32 MiB, or 512 KiB while all replicas keep up; after a start, 2 MiB plus an eighth of the
-//!   bytes executed. Beyond that, they are read from the log on request; votes and view changes need only digests.
-//! - Values waiting for the store (`deliver`): 32 MiB. Beyond that, decided slots wait, and the primary is not blamed.
-//! - The log after the newest snapshot, at startup: the newest 32 MiB. Beyond that, the rest is read as the store applies it.
+//! - Executed values (`executed`): the newest 32 MiB, or 512 KiB while all replicas keep up; after a start, 2
+//!   MiB plus an eighth of the bytes executed. Beyond that, they are read from the log on request; votes and
+//!   view changes need only digests.
+//! - Values waiting for the store (`deliver`): 32 MiB. Beyond that, decided slots wait, and the primary is
+//!   not blamed.
+//! - The log after the newest snapshot, at startup: the newest 32 MiB. Beyond that, the rest is read as the
+//!   store applies it.
 //!
-//! Progress requires two exceptions: a replica always accepts the value of the next slot to execute, and the initial values of a new view.
+//! Progress requires two exceptions: a replica always accepts the value of the next slot to execute, and the
+//! initial values of a new view.
 
 use super::normal::PROPOSALS_MAX;
 use super::slots::VALUES_MAX;
@@ -22,71 +27,85 @@ use std::time::Duration;
 /// The time per member by which [`Options::scaled_for`] scales `stall_after`.
 const STALL_PER_MEMBER: Duration = Duration::from_millis(5);
 
-/// Times and limits of a group.
+/// The timeouts and limits of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// How many replicas may lie. `None` for as many as the group can bear.
+    /// How many Byzantine replicas to tolerate. `None` means as many as the group's size allows.
     pub faulty_max: Option<usize>,
-    /// Slots between the low and the high water mark (L): what may be undecided or not yet stable. Costs that many places.
+    /// The number of slots between the low and the high watermark (L), which may be undecided or not yet
+    /// stable. Each costs memory for its agreement state.
     pub window: u64,
     /// Slots between checkpoints (K). Each costs a digest of what the store has changed since the last.
     pub checkpoint_every: u64,
-    /// Slots between snapshots, a multiple of `checkpoint_every` and at least two windows, so that at most the newest is not stable yet:
-    /// what a replica that was away needs one for.
+    /// Slots between snapshots, which replicas need after a long absence. A multiple of `checkpoint_every`
+    /// and at least two windows, so that only the newest snapshot can be unstable.
     pub snapshot_every: u64,
-    /// After so many bytes of values a snapshot is made at the next checkpoint already: large values make no long log. Equal at all
-    /// replicas, or some have no word for what others have snapshots of. Each costs writing the whole state.
+    /// After this many bytes of values, a snapshot is taken at the next checkpoint, so that large values do
+    /// not make the log long. It must be equal on all replicas, or they could not attest to each other's
+    /// snapshots. Each snapshot costs writing the whole state.
     pub snapshot_bytes: u64,
-    /// After which wait for the execution of a request the primary is suspected; doubles with each view that fails.
+    /// How long a request may wait for execution before the primary is suspected. It doubles with each failed
+    /// view.
     pub request_timeout: Duration,
     /// The upper limit of the doubling view-change timeout.
     pub request_timeout_max: Duration,
-    /// How often a replica says where it stands while something stands still, and four times as rarely otherwise. Costs a small message a
-    /// peer.
+    /// How often a replica sends its status during a stall. Otherwise the interval is four times as long.
+    /// Costs a small message per peer.
     pub status_every: Duration,
-    /// After which standstill of something under way it says so earlier, at the earliest: not before slots have had the time that they
-    /// take.
+    /// The minimum wait without progress that counts as a stall and triggers an early status. The actual
+    /// threshold follows the measured slot latency.
     pub stall_after: Duration,
-    /// How long the record that a slot is decided, for which nobody waits, may wait for another to share a write with.
+    /// How long the record of a decision may wait to share a write with another record. Nothing depends on
+    /// that record.
     pub note_pause: Duration,
-    /// How far ahead of the own wall clock a primary's stamp may be, in milliseconds.
+    /// How far a primary's timestamp may be ahead of the local wall clock, in milliseconds.
     pub clock_skew_max_ms: u64,
     /// See `Entry::memory_mib_max`. Equal at all replicas.
     pub memory_mib_max: u32,
-    /// The primary signs what it assigns: what convicts one that assigns two values to a slot. Costs the primary a signature every
-    /// `sign_pause`, or a message; backups look at it when two contradict each other, and now and then.
+    /// The primary signs its assignments, so that assigning two values to a slot leaves proof. Costs the
+    /// primary one signature per `sign_pause` or per message. Backups verify only samples, and assignments
+    /// that contradict each other.
     pub sign_pre_prepares: bool,
-    /// For how long assignments wait to be signed together (`signing`); so long a lying primary may part backups without leaving proof. With
-    /// zero each pre-prepare is signed before it is sent: the longest step on the way of a lone request. Where votes are collected it always is.
+    /// How long assignments wait to be signed together (`signing`). For this long, a Byzantine primary can
+    /// split the backups without leaving proof. With zero, each pre-prepare is signed before it is sent,
+    /// which is the slowest step of a single request. That is always the case if the primary collects the
+    /// votes.
     pub sign_pause: Duration,
-    /// A pre-prepare need not wait for the primary's disk (`early`). Costs the primary a prepare, and its view when it restarts.
+    /// A pre-prepare need not wait for the primary's disk (`early_pre_prepare`). Costs the primary a prepare
+    /// message, and its view when it restarts.
     pub early_pre_prepares: bool,
-    /// Native clients may vouch for a batch by a tag for each replica instead of a signature (`client_macs`). Spares both sides the signature.
+    /// Native clients may authenticate a batch with one MAC per replica instead of a signature
+    /// (`client_macs`). Saves signing and verification.
     pub client_macs: bool,
-    /// From so many members on votes go by way of the primary (`collect`). Costs two more hops a batch; spares 2 n^2 - 5 n messages.
+    /// With at least this many members, votes go through the primary (`collect`). Costs two more hops per
+    /// batch, and saves 2 n^2 - 5 n messages.
     pub collect_from: usize,
-    /// What all have accepted is decided without commits (`fast`). Costs a short wait when one of them falls silent.
+    /// A value that all replicas have accepted is decided without commits (`fast`). Costs a short wait when
+    /// one of them falls silent.
     pub fast_path: bool,
-    /// Whoever is not waited for may be told of votes later (`defers_votes`). Not where clients read beside the log, for they ask everybody.
+    /// Votes may be sent later to replicas whose replies no client awaits (`lazy_votes`). Must be off with
+    /// fast reads, which bypass the log and ask every replica.
     pub defers_votes: bool,
-    /// Most proposals in one pre-prepare.
+    /// The maximum number of proposals in one pre-prepare.
     pub proposals_max: usize,
-    /// Most bytes of bodies in one message, but at least one body.
+    /// The maximum size of the bodies in one message. A single body may exceed it.
     pub message_bytes_max: usize,
-    /// Most batches of one node that are assigned and not executed: a fair share for each.
+    /// The maximum number of one node's batches that are assigned but not executed, which gives each node a
+    /// fair share.
     pub origin_batches_max: usize,
-    /// Most bytes of the bodies of values that are assigned and not executed: a primary assigns no more, and a backup, which may be behind,
-    /// takes at most twice as much. Costs that much memory while it is used.
+    /// The maximum size of the bodies that are assigned but not executed. A primary assigns no more, and a
+    /// backup, which may lag, holds at most twice as much. Costs that much memory while in use.
     pub open_bytes_max: usize,
-    /// Executed slots whose digests stay in memory for replicas behind, beside all above the newest stable snapshot: whoever is behind
-    /// these needs that. Costs 32 bytes each.
+    /// How many digests of executed slots stay in memory for lagging replicas, in addition to all those above
+    /// the newest stable snapshot. A replica that is further behind needs the snapshot. Costs 32 bytes each.
     pub cache_entries_max: usize,
-    /// Most bytes of the bodies of executed values that stay in memory with them; older ones are read back from the log. As many may be on
-    /// their way to the store, after a start others than these. Costs that much memory, or twice as much.
+    /// The maximum size of the executed bodies that stay in memory. Older ones are read back from the log.
+    /// The same amount may be on its way to the store, and after a start these are different values. So it
+    /// costs this much memory, or twice as much.
     pub cache_bytes_max: usize,
-    /// Most bytes of one piece of a snapshot.
+    /// The maximum size of a snapshot chunk.
     pub chunk_bytes_max: usize,
-    /// Most bytes of a new-view, which is one record of the log.
+    /// The maximum size of a new-view, which must fit into one log record.
     pub new_view_bytes_max: usize,
     /// Whether the group's keys are post-quantum, so that a new-view needs space for cosignatures.
     pub post_quantum: bool,
@@ -127,31 +146,34 @@ impl Default for Options {
     }
 }
 
-/// Checkpoints of a view-change at most. Whoever is told what is decided executes up to two windows before that is stable.
+/// The maximum number of checkpoints in a view-change. A replica that learns decisions from peers may execute
+/// up to two windows beyond its stable checkpoint.
 pub(super) fn checkpoints_max(window: u64, checkpoint_every: u64) -> usize {
     (2 * window / checkpoint_every + 3) as usize
 }
 
-/// Bytes of a view-change at most. Every slot of the window may have prepared. Few have a second value, which only a primary that lies or
-/// falls brings about; of more than these the newest are told.
+/// The maximum size of a view-change. Every slot of the window may be prepared. Few have a second accepted
+/// value, which takes a faulty or crashed primary. If more do, only the newest are reported.
 pub(super) fn change_bytes_max(window: u64, checkpoint_every: u64) -> usize {
     let slots = window as usize;
     Change::bytes_max(checkpoints_max(window, checkpoint_every), slots, slots / 4 + VALUES_MAX)
 }
 
 impl Options {
-    /// So many bytes of values a store applies at most while it makes a snapshot, or a slow disk would have a log without bound.
+    /// The maximum bytes of values that a store applies while it saves a snapshot. Without this limit, a slow
+    /// disk would let the log grow without bound.
     pub fn beside_snapshot_max(&self) -> u64 {
         self.snapshot_bytes.saturating_mul(4)
     }
-    /// How many of so many members must agree.
+    /// The quorum sizes for a group with this many members.
     pub(crate) fn quorum(&self, members: usize) -> Quorum {
         match self.faulty_max {
             Some(f) => Quorum::new(members, f).expect("config has checked that so many bear f liars"),
             None => Quorum::most(members),
         }
     }
-    /// Bytes of the new-view of a quorum's view-changes, each as long as a correct replica may send it.
+    /// The size of a new-view that holds a quorum of view-changes, each as large as a correct replica may
+    /// send.
     pub fn new_view_bytes(&self, quorum: Quorum) -> usize {
         let change = change_bytes_max(self.window, self.checkpoint_every);
         NewView::bytes_of(std::iter::repeat_n(change, quorum.exact()))
@@ -161,8 +183,8 @@ impl Options {
     pub(super) fn cosignature_bytes(&self, changes: usize) -> usize {
         if self.post_quantum { (changes + 1) * COSIGNATURE_BYTES } else { 0 }
     }
-    /// The same with a window so small that a view can always begin: that new-view fits. Of more than 21 replicas the usual one is
-    /// too large.
+    /// Shrinks the window until such a new-view fits into `new_view_bytes_max`, so that a view can always
+    /// begin. The default window is too large for more than 21 replicas.
     #[must_use]
     pub(crate) fn fitted(mut self, quorum: Quorum) -> Options {
         while self.new_view_bytes_max < self.new_view_bytes(quorum) && 1 < self.checkpoint_every {
@@ -170,15 +192,16 @@ impl Options {
         }
         self
     }
-    /// The same with a standstill that suits so many members. All of them ask all others then, and are answered, which must not
-    /// be the next standstill.
+    /// Raises `stall_after` to suit the group's size. After a stall, every member asks and answers every
+    /// other, and that traffic must not cause the next stall.
     #[must_use]
     pub(crate) fn scaled_for(mut self, members: usize) -> Options {
         let most = self.status_every.min(self.request_timeout / 4);
         self.stall_after = self.stall_after.max(most.min(STALL_PER_MEMBER * members as u32));
         self
     }
-    /// Panics when the options contradict each other. `config` says it more kindly before.
+    /// Panics if the options contradict each other. `config` has already reported such errors with better
+    /// messages.
     pub fn check(&self) {
         assert!(1 <= self.checkpoint_every);
         assert!(2 * self.checkpoint_every <= self.window, "the window moves from checkpoint to checkpoint");
@@ -197,7 +220,7 @@ mod tests {
     use quorate_core::limits::{FRAME_BYTES_MAX, NODES_MAX};
 
     #[test]
-    fn many_members_bear_a_longer_standstill_but_ask_long_before_they_suspect_their_primary() {
+    fn the_stall_threshold_grows_with_the_group_but_stays_well_below_the_timeout() {
         let stall_ms = |members| Options::default().scaled_for(members).stall_after.as_millis();
         assert_eq!([1, 4, 16, NODES_MAX].map(stall_ms), [30, 30, 80, 100]);
     }

@@ -1,8 +1,9 @@
-//! What a replica has to say and to write, until its burst ends: how much shares a message, and how much a write.
+//! Buffers a PBFT replica's messages and log records until the end of the turn (one batch of inputs), so that
+//! they share messages and writes.
 //!
-//! Votes and assignments of a burst leave as one message a kind. The record that a slot is decided spares a restart the asking, and nobody
-//! waits for it: it goes to the disk with the next record, or after [`Options::note_pause`](super::Options::note_pause). So a slot that
-//! is alone costs two writes, not three.
+//! The votes and assignments of a turn leave as one message per kind. The record of a decision only saves
+//! asking peers after a restart, and nothing waits for it. So it is written with the next record, or after
+//! [`Options::note_pause`](super::Options::note_pause). A single slot thus costs two writes instead of three.
 
 use super::{Pbft, Proposal, Vote};
 use crate::{Outbox, Target};
@@ -10,20 +11,20 @@ use quorate_core::base::{Instant, Ticket};
 use quorate_core::wire::Record;
 use quorate_core::wire::pbft::{Note, Phase};
 
-/// What waits to be said and written.
+/// The messages and records that have not been handed to the outbox yet.
 #[derive(Clone, Debug, Default)]
 pub(super) struct PendingOutput {
-    /// Assignments, while primary. All are early, or none.
+    /// While primary: the new assignments. Either all of them are early pre-prepares, or none.
     pub fresh: Vec<Proposal>,
     pub prepares: Vec<Vote>,
     pub commits: Vec<Vote>,
-    /// Records for which nobody waits, until something else is written, and since when they are here.
+    /// The records that wait to share a write with another, and since when the oldest has waited.
     late: Vec<Note>,
     late_since: Instant,
 }
 
 impl PendingOutput {
-    /// The view that it was about has been left.
+    /// Drops the unsent messages of the view that is being left.
     pub fn leave_view(&mut self) {
         self.fresh.clear();
         self.prepares.clear();
@@ -36,39 +37,40 @@ impl PendingOutput {
         self.commits.shrink_to_fit();
         self.late.shrink_to_fit();
     }
-    /// Whether nothing waits, to be said or to be written.
+    /// Whether nothing waits to be sent or written.
     pub fn is_silent(&self) -> bool {
         self.fresh.is_empty() && self.prepares.is_empty() && self.commits.is_empty() && self.late.is_empty()
     }
 }
 
 impl Pbft {
-    /// Writes something; what speaks of it waits for the ticket.
+    /// Logs a record, and returns the ticket for which dependent messages must wait.
     pub(super) fn note(&mut self, note: Note, out: &mut Outbox) -> Ticket {
         self.write_late(out);
         out.append(Record::Pbft { group: self.group, note })
     }
-    /// Writes something for which nobody waits: with whatever is written next, or after a while.
+    /// Logs a record that nothing waits for, together with the next record or after `Options::note_pause`.
     pub(super) fn note_late(&mut self, now: Instant, note: Note) {
         if self.pending_output.late.is_empty() {
             self.pending_output.late_since = now;
         }
         self.pending_output.late.push(note);
     }
-    /// What was noted before must stand before what is written now: a checkpoint's record never behind a hole.
+    /// Writes the delayed records. They must precede any newer record, so that a checkpoint's record never
+    /// follows a gap in the logged decisions.
     pub(super) fn write_late(&mut self, out: &mut Outbox) {
         for note in self.pending_output.late.drain(..) {
             out.append(Record::Pbft { group: self.group, note });
         }
     }
-    /// When what waits to be written waits no longer.
+    /// When the delayed records must be written.
     pub(super) fn late_at(&self) -> Option<Instant> {
         (!self.pending_output.late.is_empty())
             .then(|| self.pending_output.late_since.after(self.options.note_pause))
     }
 
-    /// Ends the burst: its assignments and votes, one message a kind.
-    pub(super) fn speak(&mut self, now: Instant, out: &mut Outbox) {
+    /// Ends the turn by sending its assignments and votes, in one message per kind.
+    pub(super) fn flush_output(&mut self, now: Instant, out: &mut Outbox) {
         let is_early = self.pending_output.fresh.first().is_some_and(|proposal| proposal.early);
         let after = if is_early { Ticket::ZERO } else { out.last_ticket() };
         self.flush_unsent(now, after, out);
@@ -80,7 +82,7 @@ impl Pbft {
             self.pending_output.fresh = fresh;
         }
         self.sign_assigned(now, out);
-        self.say_accepted(now, out);
+        self.send_prepares(now, out);
         if !self.pending_output.commits.is_empty() {
             self.vote(Phase::Commit, &self.pending_output.commits, out);
         }
@@ -109,7 +111,7 @@ mod tests {
     fn key(node: u8) -> SigningKey {
         SigningKey::from_entropy([node; 32])
     }
-    /// The second of four, a backup.
+    /// Replica 2 of four, which is a backup.
     fn backup(options: Options) -> (Pbft, Outbox) {
         let keys = Keyring::new(key(2), (1..=4).map(|node| (NodeId(node), key(node).public())));
         let members = (1..=4).map(NodeId).collect();
@@ -125,7 +127,7 @@ mod tests {
         let vote = Vote { slot: Slot(slot), digest: digest(&entry) };
         (entry, vote)
     }
-    /// A burst in which the primary assigns these slots.
+    /// Runs one turn in which the primary assigns these slots.
     fn assign(backup: &mut Pbft, now: Instant, slots: &[u64], out: &mut Outbox) {
         for slot in slots {
             let (entry, vote) = vote(*slot);
@@ -137,7 +139,7 @@ mod tests {
         backup.settle(now, out);
         backup.check();
     }
-    /// The quorum's words that a slot is decided.
+    /// Delivers a quorum of votes that decides the slot.
     fn decide(backup: &mut Pbft, slot: u64, out: &mut Outbox) {
         for from in [1, 3, 4] {
             let message = Message::Commit { view: View(0), votes: vec![vote(slot).1] };
@@ -149,13 +151,13 @@ mod tests {
         matches!(record, Record::Pbft { note: Note::Committed { .. }, .. })
     }
 
-    /// The log reads back the last value that it has of a slot.
+    /// The log returns the last value that was written for a slot.
     #[test]
-    fn a_decided_value_that_is_not_the_last_of_its_slot_on_the_disk_is_written_once_more() {
+    fn a_decided_value_is_logged_again_if_another_was_logged_after_it() {
         let (mut backup, mut out) = backup(Options::default());
         assign(&mut backup, Instant::ZERO, &[1, 2], &mut out);
         out.records.clear();
-        // As if a later view had assigned another value, which came to nothing.
+        // As if a later view had assigned another value, which was not decided.
         backup.slots.at(Slot(1)).stored.push(Digest([9; 32]));
         decide(&mut backup, 1, &mut out);
         decide(&mut backup, 2, &mut out);
@@ -168,9 +170,10 @@ mod tests {
         backup.check();
     }
 
-    /// Others tell what a later view has decided; then an earlier one's primary, whose words were late, is heard.
+    /// Peers report what a later view has decided. Then a delayed pre-prepare from an earlier view's primary
+    /// arrives.
     #[test]
-    fn a_primary_whose_view_another_has_followed_is_not_accused_of_what_that_decided() {
+    fn a_primary_is_not_accused_of_contradicting_a_later_views_decision() {
         let (mut backup, mut out) = backup(Options::default());
         for from in [3, 4] {
             let entry = Entry { slot: Slot(1), stamp: Stamp(2), ..Entry::default() };
@@ -188,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn that_a_slot_is_decided_is_written_with_the_next_record_or_after_a_while_and_always_before_it() {
+    fn a_decision_is_logged_just_before_the_next_record_or_after_a_pause() {
         let (mut backup, mut out) = backup(Options { note_pause: PAUSE, ..Options::default() });
         assign(&mut backup, Instant::ZERO, &[1, 2], &mut out);
         out.records.clear();

@@ -1,28 +1,33 @@
-//! What a primary that is merely slow is held against: how fast it and those before it were (Clement and others, "Making Byzantine Fault
-//! Tolerant Systems Tolerate Byzantine Faults", NSDI 2009, 4.3). A liar that delays everything to just below the time-out is never late,
-//! and would cost the group nearly all of its throughput.
+//! Detects a slow PBFT primary by comparing it with its own past and with earlier primaries (Clement and
+//! others, "Making Byzantine Fault Tolerant Systems Tolerate Byzantine Faults", NSDI 2009, 4.3). A Byzantine
+//! primary that delays everything to just below the timeout is never late, but would cost the group nearly
+//! all of its throughput.
 //!
-//! Judged is only time in which somebody waits, so a quiet group blames nobody; and far from the time-out a primary is slow only if both
-//! figures say so: fewer values a second than nine tenths of the best view's, and longer waits than twice the best view's. More load alone
-//! raises the second, less load alone lowers the first. As the judgement is this replica's own, it leads to a complaint, not to leaving the
-//! view alone.
+//! Only time in which a request is waiting counts, so an idle group blames nobody. Well below the timeout, a
+//! primary is slow only if both its throughput and its latency are bad. More load alone raises the latency,
+//! and less load alone lowers the throughput. The verdict is local, so a replica does not leave the view by
+//! itself. It *complains* in its status, and `f + 1` complaints start a view change.
 //!
 //! A replica complains when:
 //!
-//! - Throughput is below 90% of the best recent view's, and latency is above both twice that view's and an eighth of the timeout (after
-//!   Aardvark).
-//! - Requests wait more than half the timeout, or more than a quarter while there are fewer than `f` earlier views to compare with.
+//! - Throughput is below 90% of the best recent view's, and latency is above both twice that view's and an
+//!   eighth of the timeout (after Aardvark).
+//! - Requests wait more than half the timeout, or more than a quarter while there are fewer than `f` earlier
+//!   views to compare with.
 //! - It is stuck on a decision that only one replica can report, so a new view must agree on it again.
-//! - `f + 1` replicas report slots as executed, but nobody sends it those slots or a state (a primary also complains about this).
+//! - `f + 1` replicas report slots as executed, but nobody sends it those slots or a state (a primary also
+//!   complains about this).
 //!
-//! Speed is measured in one-second periods, counting only time during which a request is waiting. A complaint takes two consecutive slow
-//! periods. Each view has a grace period of 2 s or five timeouts, whichever is longer.
+//! Speed is measured in one-second periods, counting only time during which a request is waiting. A complaint
+//! takes two consecutive slow periods. Each view has a grace period of 2 s or five timeouts, whichever is
+//! longer.
 //!
-//! A native client normally sends only to the primary, so backups cannot time its requests. About five times a second, at moments that the
-//! primary cannot predict, it therefore sends a batch to all replicas as a sample.
+//! A native client normally sends only to the primary, so backups cannot time its requests. About five times
+//! a second, at moments that the primary cannot predict, it therefore sends a batch to all replicas as a
+//! sample.
 
 use super::Pbft;
-use super::peers::{CALM, PeerStatus};
+use super::peers::{PeerStatus, ROUTINE_FACTOR};
 use super::timestamps::Lag;
 use crate::{Outbox, Target};
 use quorate_core::base::{Instant, NodeId};
@@ -31,19 +36,22 @@ use quorate_core::wire::pbft::Message;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// A view is not judged before, nor before so many times the patience: it begins with what earlier ones left behind.
+/// A view is not evaluated during its first `GRACE`, nor during its first `GRACE_FACTOR` timeouts, because it
+/// starts with the backlog of earlier views.
 const GRACE: Duration = Duration::from_secs(2);
 const GRACE_FACTOR: u32 = 5;
-/// How long is looked at together.
+/// The length of one measurement period.
 const PERIOD: Duration = Duration::from_secs(1);
-/// So many periods in a row are slow before somebody complains: a pause of the machine is not a slow primary.
+/// How many consecutive periods must be slow before a replica complains. One slow period may be a pause of
+/// the machine.
 const SLOW_PERIODS: u32 = 2;
-/// Fewer waits say nothing.
+/// The minimum number of timed requests for a meaningful measurement.
 const WAITS_MIN: u64 = 2;
-/// What `f + 1` have executed comes from one of them in less than so many times the patience with a view.
+/// A slot that `f + 1` peers have executed should arrive from one of them within this many view-change
+/// timeouts.
 const STUCK_FACTOR: u32 = 4;
 
-/// What happened while somebody waited.
+/// The work done while requests were waiting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Work {
     executed: u64,
@@ -59,7 +67,7 @@ impl Work {
         self.waits += other.waits;
         self.waited += other.waited;
     }
-    /// Values a second, and the mean wait.
+    /// Returns the values per second and the mean wait, if enough requests were timed.
     fn figures(self) -> Option<(u64, Duration)> {
         let nanos = self.busy.as_nanos().max(1);
         let rate = u128::from(self.executed) * 1_000_000_000 / nanos;
@@ -68,24 +76,24 @@ impl Work {
     }
 }
 
-/// The watch over the primary's speed.
+/// Measures the primary's speed.
 #[derive(Clone, Debug)]
 pub(super) struct Pace {
-    /// When the view began, and the period.
+    /// When the current view and the current period began.
     view_at: Instant,
     period_at: Instant,
-    /// Since when somebody waits.
+    /// Since when a request has been waiting.
     waits_since: Option<Instant>,
     view: Work,
     period: Work,
-    /// The averages of earlier views, the newest last.
+    /// The throughput and mean wait of earlier views, oldest first.
     before: VecDeque<(u64, Duration)>,
-    /// So many periods in a row were slow, the last of them for this reason.
+    /// How many consecutive periods were slow, and the suspected cause of the last.
     slow: u32,
     blame: Blame,
-    /// So many views in a row were left for their slow primaries.
+    /// How many consecutive views were left because of a slow primary.
     blamed: usize,
-    /// How the time of this view keeps up.
+    /// Whether this view's timestamps lag behind the local clock.
     pub lag: Lag,
     /// See [`ProtocolExt::excuse_silence`](crate::ProtocolExt::excuse_silence).
     pub excused_until: Instant,
@@ -96,12 +104,11 @@ pub(super) struct Pace {
 pub(super) enum Blame {
     /// Another primary was faster, or the next may be.
     Primary,
-    /// They come close to the time-out whoever leads, so it is too short.
+    /// Waits come close to the timeout under every primary, so the timeout is too short.
     Timeout,
 }
 
 impl Pace {
-    /// Nothing is known yet.
     pub fn new(now: Instant) -> Pace {
         let (view, period) = (Work::default(), Work::default());
         Pace {
@@ -118,7 +125,7 @@ impl Pace {
             lag: Lag::default(),
         }
     }
-    /// Another view has begun, in a group of so many: each of its primaries is remembered once.
+    /// Starts measuring a new view. Remembers the last `members` views, which is one per primary.
     pub fn begin(&mut self, now: Instant, members: usize) {
         self.view.add(std::mem::take(&mut self.period));
         self.before.extend(std::mem::take(&mut self.view).figures());
@@ -128,20 +135,20 @@ impl Pace {
         (self.view_at, self.period_at, self.slow, self.lag) = (now, now, 0, Lag::default());
         self.waits_since = self.waits_since.map(|_| now);
     }
-    /// Whether somebody waits now.
+    /// Records whether a request is waiting now.
     pub fn waits(&mut self, now: Instant, does: bool) {
         if let Some(since) = self.waits_since {
             self.period.busy += now.since(since);
         }
         self.waits_since = does.then_some(now);
     }
-    /// A value was executed, for which so many had waited so long together.
+    /// Records an executed value that ended `waits` timed waits, with a total length of `waited`.
     pub fn executed(&mut self, waits: u64, waited: Duration) {
         self.period.executed += u64::from(self.waits_since.is_some());
         self.period.waits += waits;
         self.period.waited += waited;
     }
-    /// Ends a period, if one is over, and judges it, in a group that endures `f` liars.
+    /// Evaluates the current period if it is over. The group tolerates `f` Byzantine replicas.
     pub fn evaluate(&mut self, now: Instant, timeout: Duration, f: usize) {
         if now.since(self.period_at) < PERIOD {
             return;
@@ -158,14 +165,15 @@ impl Pace {
         }
         self.view.add(period);
     }
-    /// What is to blame, if these figures are bad.
+    /// Returns the suspected cause if this throughput and mean wait are bad.
     fn blame(&self, (rate, wait): (u64, Duration), timeout: Duration, f: usize) -> Option<Blame> {
         let known = || self.before.iter().copied().chain(self.view.figures());
         let fastest = known().map(|(rate, _)| rate).max().unwrap_or(0);
         let shortest = known().map(|(_, wait)| wait).min().unwrap_or(Duration::MAX);
         let is_slower = 10 * rate < 9 * fastest && shortest.saturating_mul(2) < wait;
-        // What is far from the time-out is not worth a change of views; what always is close to it has nothing to be held against.
-        // Of `f + 1` primaries one is correct: until so many have led, there may be nobody to compare with.
+        // Waits far below the timeout do not justify a view change. Waits that are always close to it count
+        // even without a faster view to compare with. Only among `f + 1` primaries is one surely correct, so
+        // until that many have led, there may be no valid comparison.
         let (longest, blame) = match self.before.len() < f {
             true => (timeout / 4, Blame::Primary),
             false => (timeout / 2, Blame::Timeout),
@@ -177,8 +185,9 @@ impl Pace {
     pub fn complains(&self) -> bool {
         SLOW_PERIODS <= self.slow
     }
-    /// The view is left, in a group that endures `f` liars. What is to blame, if it was slow for long enough. Of `f + 1` primaries in a row one
-    /// was correct: then it was none of them. Where none lies one may be slow all the same.
+    /// Ends the view, and returns the suspected cause if it was slow for long enough. Among `f + 1`
+    /// consecutive primaries one was correct, so if all were slow, the timeout is to blame. With `f = 0`, one
+    /// slow primary is still blamed first.
     pub fn leave_view(&mut self, f: usize) -> Option<Blame> {
         let blame = self.complains().then_some(self.blame);
         self.slow = 0;
@@ -188,14 +197,14 @@ impl Pace {
 }
 
 impl Pbft {
-    /// Whether this replica finds its primary slow, or unfair to someone, or cannot follow in this view. It goes on with it until others
-    /// find so too.
+    /// Whether this replica finds its primary slow, unfair or faulty, or cannot keep up in this view. It
+    /// stays in the view until others complain too.
     pub(super) fn complains(&self) -> bool {
         if self.has_primary_flooded() {
             return true;
         }
         if !self.active || self.is_primary() {
-            // A primary has nothing to hold against itself, but it may be one of those that cannot follow.
+            // A primary does not complain about itself, but it may be among the replicas that cannot keep up.
             return self.active && (self.falls_behind || self.is_late);
         }
         let is_distrusted = self.evidence.distrusts(self.primary());
@@ -207,60 +216,66 @@ impl Pbft {
             || self.falls_behind
             || self.is_late
     }
-    /// A primary that works hears of what it is told within so long, and assigns it, unless much else is on the way to it.
+    /// The time within which a correct primary receives and assigns a relayed batch, unless much other data
+    /// is on its way there.
     pub(super) fn hears_within(&self) -> Duration {
         (2 * self.peers.slots_take()).max(self.changing.timeout.span() / 8)
     }
 
-    /// For how long a claim that has ended a view ends no other.
+    /// How long a peer's claim to be ahead is disregarded after it has ended a view.
     fn disbelief(&self) -> Duration {
         2 * self.options.request_timeout_max
     }
 
-    /// Holds the primary against what it and others were able to do, and this replica against the rest of the group.
+    /// Evaluates the primary's speed, and whether this replica is stuck behind the rest of the group.
     pub(super) fn check_performance(&mut self, now: Instant) {
         self.floods.forgive(now);
-        if !self.stands() {
+        if !self.awaits_progress() {
             self.changing.timeout.rest(now);
         }
         let timeout = self.changing.timeout.span();
         self.pace.evaluate(now, timeout, self.quorum.f());
         self.forget_unfairness(now);
-        // A decision that one correct replica alone can tell of is believed only when a view has agreed on it anew. That takes its time:
-        // a view that is left before would be followed by one that is left as well.
+        // A decision that only one correct replica can report is trusted only after a new view has agreed on
+        // it again. That takes time, so each view gets a full timeout. Otherwise every view would be left too
+        // early.
         let still = now.since(self.peers.executed_at.max(self.changing.entered));
         let is_alone = !self.is_behind();
         let is_ahead = self.peers.is_ahead(now, self.disbelief(), self.executed);
-        // Where `f + 1` are ahead they tell of it, or give a state, unless all but one of them lie.
+        // If `f + 1` peers are ahead, they send the decisions or a snapshot, unless all but one of them are
+        // Byzantine.
         let is_kept_waiting = STUCK_FACTOR * timeout <= still && !self.transfer.is_coming();
         self.falls_behind = (timeout <= still && is_alone && is_ahead) || (is_kept_waiting && !is_alone);
     }
 
-    /// How long a request waits here before others hear of it: early enough for a primary that has not, else it would be left for that.
+    /// How long a request waits here before it is sent to other replicas. This must be early enough for a
+    /// primary that has missed it, or the primary would be replaced for that.
     pub(super) fn shown_after(&self) -> Duration {
         self.changing.timeout.span() / 4
     }
-    /// When the requests that wait are looked after.
+    /// When `show_requests` is next due.
     pub(super) fn show_at(&self) -> Option<Instant> {
         let oldest = self.requests.oldest().filter(|_| self.is_member() && !self.is_primary())?;
         Some(oldest.max(self.requests.shown_at).after(self.shown_after() / 2))
     }
-    /// Looks after those that wait: others hear of what has waited for long here, so that a primary that serves all but one node is not
-    /// only that node's trouble.
+    /// Shares this node's overdue requests with all replicas, and relays others' overdue requests to the
+    /// primary. So all backups notice a primary that serves all but one node.
     pub(super) fn show_requests(&mut self, now: Instant, out: &mut Outbox) {
-        // Also while this replica has left the view alone: the others have a reason to follow only if they hear who waits.
+        // This also runs if only this replica has left the view. The others have a reason to follow only if
+        // they learn of the waiting requests.
         if self.is_primary() {
             return;
         }
         self.requests.shown_at = now;
         let (me, after, hears_within) = (self.me, self.shown_after(), self.hears_within());
-        // Nobody but who has heard of an operator's batch speaks for it.
+        // An operator's batch has no origin node to resend it, so each replica that holds it shares it.
         for origin in [me, OPERATOR] {
             for batch in self.requests.share(origin, now, after, hears_within) {
                 out.send(Target::Others, Message::Request { batch });
             }
         }
-        // Only the next read would repeat a lost marker, and until then this replica would complain and keep the group awake.
+        // A read marker is the empty batch that orders reads. Only the next read would repeat a lost one, and
+        // until then this replica would complain and keep the group awake.
         if self.quiescence.is_allowed() {
             for batch in self.requests.share_markers(me, now, after) {
                 out.send(Target::Others, Message::Request { batch });
@@ -279,7 +294,7 @@ impl Pbft {
         }
     }
 
-    /// Complains of a primary that passes somebody over, if it is found so twice in a row.
+    /// Complains about a primary that is found to skip an origin in two consecutive checks.
     fn check_fairness(&mut self, now: Instant, out: &mut Outbox) {
         let seems = self.requests.is_passed_over(self.hears_within(), self.guaranteed_bytes());
         if !(std::mem::replace(&mut self.seems_unfair, seems) && seems) {
@@ -289,18 +304,19 @@ impl Pbft {
         self.check_performance(now);
         self.consider_complaints(now, out);
         if is_news && self.active {
-            self.say_status(now, out);
+            self.send_status(now, out);
         }
     }
-    /// Others who are told of the same find so a little later; what was long ago must not end a view together with somebody else's complaint.
+    /// Lets a complaint about unfairness expire after one timeout. That is long enough for other backups to
+    /// notice the same, but an old complaint must not add up with an unrelated new one to end the view.
     fn forget_unfairness(&mut self, now: Instant) {
         let timeout = self.changing.timeout.span();
         self.unfair_at = self.unfair_at.filter(|at| now.since(*at) <= timeout);
     }
 
-    /// Whether whoever said this may be expected to be there still.
+    /// Whether the status is recent enough to assume that its sender is still alive.
     pub(super) fn is_fresh(&self, now: Instant, status: &PeerStatus) -> bool {
-        now.since(status.heard) <= 2 * CALM * self.options.status_every
+        now.since(status.heard) <= 2 * ROUTINE_FACTOR * self.options.status_every
     }
 
     /// When `on_primary_timeout` is due.
@@ -312,10 +328,12 @@ impl Pbft {
         }
     }
 
-    /// Whoever has waited here for too long is a reason to complain; `f + 1` that have one are a reason to leave. A backup that left alone,
-    /// for a pause of its own, would be slow until the others change their view, and the group would endure one fault less. A primary's
-    /// leaving takes all along: it goes when its assignments have come to no end for as long again, for then nobody takes them, and nobody
-    /// else need know that they are waited for.
+    /// Handles a request that has waited too long. The first expiry only makes this replica complain, and it
+    /// leaves once `f + 1` replicas do. A backup that left alone, after a local pause, would lag until the
+    /// others change view, and the group would tolerate one fault fewer.
+    ///
+    /// When the primary leaves, all backups follow. It leaves after a second timeout, because the backups are
+    /// then evidently not accepting its assignments, and they may not know that requests are waiting.
     pub(super) fn on_primary_timeout(&mut self, now: Instant, out: &mut Outbox) {
         if self.is_late {
             return self.leave(now, self.view.next(), out);
@@ -323,25 +341,26 @@ impl Pbft {
         self.is_late = true;
         self.consider_complaints(now, out);
         if self.is_late {
-            self.say_status(now, out);
+            self.send_status(now, out);
         }
     }
 
-    /// Nobody waits here for too long any more, or is passed over: an old complaint must not end the view together with somebody else's new
-    /// one.
-    pub(super) fn relent(&mut self, now: Instant, out: &mut Outbox) {
+    /// Withdraws a complaint once no request is overdue or skipped any more. An old complaint must not add up
+    /// with another replica's new one to end the view.
+    pub(super) fn withdraw_complaint(&mut self, now: Instant, out: &mut Outbox) {
         let is_timely = self.is_late && self.suspicion_at().is_none_or(|at| now < at);
         let was_unfair = self.unfair_at.is_some();
         self.forget_unfairness(now);
         self.is_late &= !is_timely;
         if is_timely || (was_unfair && self.unfair_at.is_none()) {
-            self.say_status(now, out);
+            self.send_status(now, out);
         }
     }
 
-    /// `f + 1` that complain of the view or have left it, and so a correct one, are enough to leave it together.
+    /// Leaves the view if this replica complains, and `f + 1` replicas in all have complained or left. One of
+    /// them is then correct.
     pub(super) fn consider_complaints(&mut self, now: Instant, out: &mut Outbox) {
-        // Nobody runs ahead of a view to which no quorum has come.
+        // Do not run ahead of a view that no quorum has joined yet.
         if !self.active && self.changing.deadline.is_none() {
             return;
         }
@@ -369,7 +388,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_millis(400);
     const SECOND: u64 = 1_000_000_000;
 
-    /// So many seconds in which a few always wait, `wait` each.
+    /// Simulates `seconds` of load in which a few requests are always waiting, each for `wait`.
     fn load(pace: &mut Pace, from: u64, seconds: u64, rate: u64, wait: Duration) {
         for second in from..from + seconds {
             pace.waits(Instant(second * SECOND), true);
@@ -399,13 +418,13 @@ mod tests {
     }
 
     #[test]
-    fn with_nothing_to_hold_against_it_a_quarter_of_the_time_out_is_too_slow_and_half_of_it_later() {
+    fn the_wait_limit_is_a_quarter_of_the_timeout_without_earlier_views_and_half_with_them() {
         let mut pace = Pace::new(Instant(0));
         load(&mut pace, 0, 8, 3, TIMEOUT / 5);
         assert!(!pace.complains());
         load(&mut pace, 8, 2, 3, TIMEOUT / 3);
         assert_eq!((pace.complains(), pace.blame), (true, Blame::Primary), "the next may be faster");
-        // The next is no faster: that is how long it takes.
+        // The next primary is no faster, so this latency is normal.
         pace.begin(Instant(10 * SECOND), 4);
         load(&mut pace, 10, 8, 3, TIMEOUT / 3);
         assert!(!pace.complains());
@@ -413,14 +432,15 @@ mod tests {
         assert_eq!((pace.complains(), pace.blame), (true, Blame::Timeout), "nobody was faster");
     }
 
-    /// From that second on a view is fast for three, then slow for two.
+    /// Simulates a view that starts at second `from`, is fast for three seconds, and then slow for two.
     fn become_slow(pace: &mut Pace, from: u64) {
         pace.begin(Instant(from * SECOND), 16);
         load(pace, from, 3, 1_000, Duration::from_millis(5));
         load(pace, from + 3, 2, 5, TIMEOUT / 3);
         assert!(pace.complains());
     }
-    /// The time-out after a replica has left a slow view so early that any other reason would lengthen it, and then the next one.
+    /// Returns the timeout after leaving a slow view, and again after leaving the next. The first view is so
+    /// young that any other reason for leaving would double the timeout.
     fn timeouts(is_late: bool) -> [Duration; 2] {
         let mut replica = crate::pbft::checked::tests::replica();
         become_slow(&mut replica.pace, 0);
@@ -431,16 +451,16 @@ mod tests {
         })
     }
 
-    /// Five liars in a row had 3, 3, 3, 6 and 14 seconds.
+    /// Without this rule, five Byzantine primaries in a row led for 3, 3, 3, 6 and 14 seconds.
     #[test]
-    fn a_slow_primary_wins_no_time_for_the_next_one_but_one_that_never_leads_does() {
+    fn a_slow_primary_does_not_double_the_timeout_but_a_failed_view_does() {
         assert_eq!(timeouts(false), [TIMEOUT, 2 * TIMEOUT]);
         assert_eq!(timeouts(true), [2 * TIMEOUT, 4 * TIMEOUT], "somebody had waited for too long");
     }
 
-    /// Else views would chase each other on a machine that has become slow.
+    /// Otherwise views would change endlessly on a machine that has become slow.
     #[test]
-    fn of_f_and_one_slow_primaries_in_a_row_one_was_correct() {
+    fn the_timeout_is_blamed_after_f_plus_one_slow_primaries_in_a_row() {
         let mut pace = Pace::new(Instant(0));
         let mut blames = (0..7).map(|view| {
             become_slow(&mut pace, 5 * view);
@@ -453,9 +473,10 @@ mod tests {
         assert_eq!(pace.leave_view(5), Some(Blame::Primary), "it is no longer in a row");
     }
 
-    /// One request in a hundred is watched: how much is done meanwhile says how fast the primary is, not how often it is watched.
+    /// Only one request in a hundred is timed. The rate must reflect the primary's speed during those waits,
+    /// not how often requests are timed.
     #[test]
-    fn what_is_done_while_nobody_waits_does_not_count() {
+    fn executions_do_not_count_while_no_request_is_waiting() {
         let mut pace = Pace::new(Instant(0));
         pace.executed(0, Duration::ZERO);
         pace.waits(Instant(0), true);
@@ -464,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_for_nothing_blames_nobody() {
+    fn an_idle_replica_does_not_complain() {
         let mut pace = Pace::new(Instant(0));
         load(&mut pace, 0, 6, 1_000, Duration::from_millis(5));
         for second in 7..20 {

@@ -1,18 +1,23 @@
-//! An idle group stops its status messages, which are its only periodic work.
+//! Quiescence in PBFT: an idle group stops its status messages, which are its only periodic work.
 //!
-//! Quiescence stops that one timer. A quiescent replica handles every message as usual, and any request or open slot starts the usual
-//! timers. A replica quiesces only when *every* linked member has reported the same state as its own. So a Byzantine member can keep
-//! it awake, but cannot hide a correct member that is ahead.
+//! Quiescence stops that one timer. A quiescent replica handles every message as usual, and any request or
+//! open slot starts the usual timers. A replica quiesces only when *every* connected ("linked") member is *in
+//! sync*, that is, has reported the same state as its own. So a Byzantine member can keep it awake, but
+//! cannot hide a correct member that is ahead.
 //!
-//! - A request, an assigned slot, `Wake`, `Transfer`, `Drain` or the primary's full disk wakes a replica and starts the usual timers.
-//! - An ordinary status, a different `Idle`, `Lost` or a returning link wakes it until that member reports the same state again.
+//! - A request, an assigned slot, `Wake`, `Transfer`, `Drain` or the primary's full disk wakes a replica and
+//!   starts the usual timers.
+//! - An ordinary status, a different `Idle`, `Lost` or a returning link wakes it until that member reports
+//!   the same state again.
 //! - A lost link wakes nobody. The group replaces a dead primary at its next request.
-//! - Without a linked quorum, a view change, complaint or unstable checkpoint waits for `Links`. A waiting request keeps the replica awake.
-//! - Up to `f` replicas that ask for a later view in vain count as level, because nobody has to follow them.
+//! - Without a linked quorum, a view change, complaint or unstable checkpoint waits for `Links`. A waiting
+//!   request keeps the replica awake.
+//! - Up to `f` replicas that ask for a later view in vain count as in sync, because nobody has to follow
+//!   them.
 //!
-//! A core that quiesces drops all cached bodies, which the log has, and frees its buffers. PBFT keeps about 1 KiB for each slot since the
-//! last stable checkpoint, because a view change must report those slots; that is up to 511 slots. It also keeps a 32-byte digest for each
-//! of the last 16,384 slots.
+//! A core that quiesces drops all cached bodies, which the log has, and frees its buffers. PBFT keeps about 1
+//! KiB for each slot since the last stable checkpoint, because a view change must report those slots; that is
+//! up to 511 slots. It also keeps a 32-byte digest for each of the last 16,384 slots.
 
 use super::peers::PeerStatus;
 use super::{Pbft, set};
@@ -21,7 +26,7 @@ use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{Instant, NodeId, NodeSet, Slot, View};
 use quorate_core::wire::pbft::{Message, Status};
 
-/// What replicas compare to find that they are level.
+/// The state that replicas compare to find out whether they are in sync.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Position {
     view: View,
@@ -39,7 +44,7 @@ impl Position {
             executed: status.executed,
         }
     }
-    /// Whether a replica here lacks something that one at `other` has.
+    /// Whether a replica at this position lacks something that a replica at `other` has.
     fn trails(self, other: Position) -> bool {
         // A view that has not begun has nothing to offer, and a replica that asks for one alone may wait for ever.
         let lacks_view = (other.active && (self.view, self.active) < (other.view, true))
@@ -56,15 +61,16 @@ impl Position {
 pub(super) struct Quiescence {
     /// The nodes with a live link, members or not.
     linked: Option<NodeSet>,
-    /// The own position when `in_sync` was last valid.
+    /// This replica's position, to which `in_sync` refers.
     position: Position,
-    /// The members that have reported being idle and level with `position`, and nothing else since.
+    /// The members that have reported being idle and in sync with `position`, and nothing else since.
     in_sync: NodeSet,
     /// The replica stays awake until then, because of a request.
     busy_until: Instant,
     /// This replica has announced that it is idle, and has had no work since.
     is_idle: bool,
-    /// At the last settle, it was idle and all linked members were level. The status timer is stopped.
+    /// At the end of the last turn, this replica was idle and all linked members were in sync. The status
+    /// timer is stopped.
     is_quiescent: bool,
     /// Memory was released since it became idle. A Byzantine member must not be able to trigger that again and again.
     has_released: bool,
@@ -81,7 +87,7 @@ impl Quiescence {
     pub(super) fn is_in_sync(&self, peer: NodeId) -> bool {
         self.in_sync.contains(peer)
     }
-    /// `peer` is awake, or may have restarted.
+    /// Stops counting `peer` as in sync, because it is awake or may have restarted.
     pub(super) fn forget(&mut self, peer: NodeId) {
         self.in_sync.remove(peer);
     }
@@ -106,7 +112,7 @@ impl Pbft {
             self.peers.refresh(now, self.quiescence.in_sync);
         }
         if std::mem::take(&mut self.quiescence.is_quiescent) {
-            // What the status timer would have done meanwhile.
+            // Catch up on what the status timer would have done in the meantime.
             self.changing.timeout.rest(now);
             self.floods.forgive(now);
             self.peers.resume(now.after(self.options.status_every));
@@ -171,7 +177,7 @@ impl Pbft {
         }
         self.quiescence.in_sync.insert(from);
         if !self.quiescence.is_idle {
-            // It may be idle only because it has missed the slots that are open here.
+            // The peer may be idle only because it has missed the slots that are open here.
             return self.on_status(now, from, reported, false, out);
         }
         self.peers.hear(from, reported);
@@ -181,10 +187,15 @@ impl Pbft {
     }
 
     fn send_idle(&self, to: NodeId, wants_reply: bool, out: &mut Outbox) {
-        self.say(Target::One(to), Message::Idle { status: self.own_status(false, false), wants_reply }, out);
+        self.send_logged(
+            Target::One(to),
+            Message::Idle { status: self.own_status(false, false), wants_reply },
+            out,
+        );
     }
 
-    /// Ends the burst: stops or restarts the status timer, and frees memory when the replica becomes quiescent.
+    /// Ends the turn: stops or restarts the status timer, and frees memory when the replica becomes
+    /// quiescent.
     #[inline]
     pub(super) fn settle_quiescence(&mut self, now: Instant) {
         if self.quiescence.linked.is_none() {
@@ -216,7 +227,7 @@ impl Pbft {
         }
     }
 
-    /// Reports about an earlier position are void.
+    /// Discards the peers' reports if this replica's position has changed.
     fn track_position(&mut self) {
         let position = self.position();
         if std::mem::replace(&mut self.quiescence.position, position) != position {
@@ -244,7 +255,7 @@ impl Pbft {
     }
 
     fn awaits_host(&self) -> bool {
-        !self.unspoken.is_empty()
+        !self.undurable_votes.is_empty()
             || !self.pending_output.is_silent()
             || !self.delivery.is_done()
             || !self.reading.is_empty()
@@ -276,7 +287,7 @@ impl Pbft {
         self.pending_output.shrink();
         self.requests.shrink();
         self.peers.shrink();
-        self.unspoken.shrink_to_fit();
+        self.undurable_votes.shrink_to_fit();
         self.schedule.shrink();
         self.checks = Vec::new();
         self.signing.newest = self.signing.newest.detached();

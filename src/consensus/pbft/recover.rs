@@ -1,6 +1,6 @@
-//! A start from what was stored: the newest durable snapshot, and the notes above it in the order of their writing. A replica that
-//! comes back says nothing that contradicts what it said before (Bessani et al., "On the Efficiency of Durable State Machine Replication",
-//! USENIX ATC 2013).
+//! Restarts a PBFT replica from its newest durable snapshot and the log records (*notes*) after it, in the
+//! order in which they were written. A restarted replica never contradicts its earlier messages (Bessani et
+//! al., "On the Efficiency of Durable State Machine Replication", USENIX ATC 2013).
 
 mod takeover;
 
@@ -24,7 +24,7 @@ use super::requests::Requests;
 use super::schedule::Schedule;
 use super::slots::{Place, Slots};
 use super::transfer::Transfer;
-use super::view_change::Changing;
+use super::view_change::ViewChangeState;
 use crate::{LogSpace, Outbox, RecoveryError};
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{
@@ -37,30 +37,26 @@ use quorate_core::wire::pbft::{Change, EpochCertificate, NULL, Note, Proposal, S
 use quorate_core::wire::{Entry, Record};
 use std::collections::VecDeque;
 
-/// What a replica is made of.
+/// The identity and configuration with which a replica starts.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// The cluster that the group is of.
     pub cluster: ClusterId,
-    /// The group that the replica belongs to.
     pub group: GroupId,
-    /// This replica's id.
     pub me: NodeId,
-    /// All replicas of the group as it is configured.
+    /// All replicas of the group, as configured.
     pub members: NodeSet,
-    /// The epoch in which these are the members.
+    /// The epoch to which `members` belongs.
     pub start_epoch: StartEpoch,
-    /// What the newest snapshot's state says of members.
+    /// The membership state stored in the newest snapshot.
     pub state: Members,
-    /// This life of the node: numbers its reads.
+    /// The node's incarnation, which distinguishes its reads from those of earlier runs.
     pub boot: u64,
-    /// The protocol's tuning options.
     pub options: Options,
-    /// Everybody's signing keys.
+    /// This replica's signing key, and the public keys of the others.
     pub keys: Keyring,
 }
 
-/// What the notes add up to, as they are read.
+/// The state that is rebuilt from the log records as they are read.
 #[derive(Clone)]
 pub struct Replay {
     compacted: Slot,
@@ -68,24 +64,23 @@ pub struct Replay {
     active: bool,
     proof: Body,
     slots: Slots,
-    /// Assigned in the view of the note: slot, view, digest, whether it prepared.
+    /// This replica's last acceptance of each slot: the view, the digest, and whether it was prepared.
     said: SortedMap<Slot, (View, Digest, bool)>,
-    /// Own states, and whether snapshots are made of them.
+    /// This replica's checkpoints: the digest, and whether the slot is one for snapshots.
     states: SortedMap<Slot, (Digest, bool)>,
     stable: Vote,
-    /// The newest state that a quorum is known to have come to.
+    /// The newest checkpoint that a quorum is known to have reached.
     passed: Vote,
-    /// How the epochs began that were entered, as bytes; rising.
+    /// The encoded certificates of the epochs that were entered, in log order.
     epoch_certificates: Vec<Body>,
     /// Slots whose decided values are in memory, in the order of their decisions.
     decided: VecDeque<Slot>,
-    /// Most bytes of values in memory, beside those that are not decided.
+    /// The limit on the bytes of values in memory. Only decided values are dropped to meet it.
     bytes_max: usize,
     leader_offset: usize,
 }
 
 impl Replay {
-    /// Nothing has been read yet.
     pub fn new(options: &Options) -> Replay {
         Replay {
             compacted: Slot::ZERO,
@@ -111,7 +106,7 @@ impl Replay {
         Replay { leader_offset: offset.unwrap_or(0), ..self }
     }
 
-    /// Takes the next record, in the order of their writing.
+    /// Applies the next record. Records must arrive in the order in which they were written.
     pub fn record(&mut self, record: Record) -> Result<(), RecoveryError> {
         match record {
             Record::Compaction { slot, .. } => {
@@ -153,10 +148,10 @@ impl Replay {
                     said.2 = true;
                 }
             }
-            Note::Committed { vote } => self.decided_is(vote),
+            Note::Committed { vote } => self.mark_decided(vote),
             Note::Learned { entry } => {
                 let vote = self.keep(entry);
-                self.decided_is(vote);
+                self.mark_decided(vote);
             }
             Note::Epoch { certificate, .. } => self.epoch_certificates.push(certificate),
             Note::Passed { vote } => self.passed = vote,
@@ -169,21 +164,21 @@ impl Replay {
         }
     }
 
-    fn decided_is(&mut self, vote: Vote) {
+    fn mark_decided(&mut self, vote: Vote) {
         let place = self.slots.at(vote.slot);
         (place.committed, place.noted) = (Some(vote.digest), true);
         self.decided.push_back(vote.slot);
         self.shed();
     }
 
-    /// The oldest decided values leave memory, for the log may be longer than that: they are read back when the store applies them. But an
-    /// amendment is for this core too.
+    /// Drops the oldest decided bodies from memory, because the log may not fit there. They are read back
+    /// when the store applies them. Reconfiguration requests stay, because the core itself executes them.
     fn shed(&mut self) {
         while self.bytes_max < self.slots.bytes()
             && let Some(slot) = self.decided.pop_front()
         {
             let is_operators = |(_, value): &(Digest, Proposal)| value.entry.origin.node == OPERATOR;
-            // Of each slot the log gives back the last value that was written.
+            // The log returns the last value written for a slot, so only that one can be read back.
             let may_go = |place: &Place| {
                 let is_last =
                     place.committed == Some(NULL) || place.committed == place.stored.last().copied();
@@ -195,7 +190,7 @@ impl Replay {
         }
     }
 
-    /// Those of states that this replica has called its own. `snapshot` is the newest that it has whole.
+    /// Rebuilds this replica's checkpoints. `snapshot` is the slot of its newest complete snapshot.
     fn checkpoints(&mut self, snapshot: Slot, period: u64) -> Checkpoints {
         let mut checkpoints = Checkpoints::new(self.stable, snapshot, self.compacted);
         for (slot, (digest, kept)) in std::mem::take(&mut self.states) {
@@ -204,7 +199,7 @@ impl Replay {
                 checkpoints.keep(slot, period);
             }
         }
-        // A crash may have come between the snapshot and the note of its state.
+        // The node may have crashed between saving the snapshot and logging its checkpoint.
         if snapshot != Slot::ZERO {
             checkpoints.keep(snapshot, period);
         }
@@ -226,15 +221,16 @@ impl Replay {
 }
 
 impl Pbft {
-    /// A replica that has never run.
+    /// Creates a replica that has never run.
     pub fn new(setup: Setup, now: Instant) -> Pbft {
         let nothing = Replay::new(&setup.options);
         let recovered = Pbft::recover(setup, now, (Slot::ZERO, Stamp::ZERO), nothing);
         recovered.expect("nothing has no holes")
     }
 
-    /// A replica as it was when its node went down. `snapshot` is the newest durable one's slot and stamp (zero if there is none),
-    /// `replay` has taken all records that the log still holds.
+    /// Restores a replica to its state before the shutdown or crash. `snapshot` is the slot and timestamp of
+    /// the newest durable snapshot, or zero if there is none. `replay` must have been given all records that
+    /// the log still holds.
     pub fn recover(
         setup: Setup,
         now: Instant,
@@ -251,10 +247,12 @@ impl Pbft {
             .map(|certificate| EpochCertificate::decode(certificate.bytes()))
             .collect();
         let certificates = certificates.ok_or(hole)?;
-        // Not the last one: a crash may have ended the writing of those that a floor passed, of which the present epoch's comes last.
+        // Take the highest epoch, not the last record. Compaction rewrites the certificates with the current
+        // epoch's last, and a crash may have interrupted that.
         let newest = certificates.iter().max_by_key(|certificate| certificate.membership.epoch);
         let of_log = newest.map(|certificate| (certificate.vote, certificate.membership.clone()));
-        // Beyond its last slot only the next epoch goes on; and its charter leaves the log only when it lies below the window.
+        // A snapshot beyond an epoch's last slot shows that the next epoch was entered. That epoch's
+        // certificate leaves the log only once it is below the window.
         let passed = setup.state.now().filter(|(since, _)| *since < snapshot.0);
         let of_state = passed.map(|(slot, members)| (Vote { slot: *slot, digest: NULL }, members.clone()));
         let later =
@@ -283,7 +281,7 @@ impl Pbft {
             pbft.rebase(base.ok_or(hole)?);
             pbft.changing.restore(change);
         }
-        // The log still has what the last life had dropped.
+        // The log still has the slots that were dropped from memory before the restart.
         let decided =
             pbft.replayed.iter().flatten().next_back().map_or(pbft.executed, |(_, entry)| entry.slot);
         pbft.slots.drop_far(decided);
@@ -294,7 +292,7 @@ impl Pbft {
         Ok(pbft)
     }
 
-    /// In the epoch that this replica had come to.
+    /// Restores the epoch that this replica had entered.
     fn resume_epoch(
         &mut self,
         now: Instant,
@@ -302,7 +300,7 @@ impl Pbft {
         certificates: Vec<EpochCertificate>,
     ) {
         if let Some((base, membership)) = entered {
-            self.take_on(&membership);
+            self.adopt_membership(&membership);
             (self.epochs.number, self.epochs.base) = (membership.epoch, base);
         }
         certificates.into_iter().for_each(|certificate| self.epochs.keep(certificate));
@@ -313,8 +311,8 @@ impl Pbft {
         }
     }
 
-    /// The window begins where it did before the restart. Lower down it would end before slots that prepared here, and the next view-change
-    /// would not speak of them.
+    /// Moves the window back to where it was before the restart. A lower window would end before slots that
+    /// this replica has prepared, and its next view-change would omit them.
     fn rebase(&mut self, base: Vote) {
         self.raise_low(base);
         self.slots.collect(self.executed);
@@ -325,7 +323,7 @@ impl Pbft {
         options.check();
         let members: Vec<NodeId> = members.iter().collect();
         let quorum = options.quorum(members.len());
-        // Of what the snapshot holds already others may want the values that the log still has.
+        // Lagging peers may still want logged values that the snapshot already covers.
         let mut decided = replay.decided(replay.decided_since(slot));
         let replayed = decided.split_off(decided.iter().take_while(|(_, entry)| entry.slot <= slot).count());
         let past = replay.past(decided, &options);
@@ -361,10 +359,10 @@ impl Pbft {
             collecting: Collecting::new(now),
             fast: Fast::new(options.stall_after),
             deferred: DeferredVotes::default(),
-            unspoken: VecDeque::new(),
+            undurable_votes: VecDeque::new(),
             requests: Requests::default(),
             client_macs: ClientMacs::default(),
-            changing: Changing::new(now, &options),
+            changing: ViewChangeState::new(now, &options),
             pace: Pace::new(now),
             falls_behind: false,
             is_late: false,
@@ -391,12 +389,14 @@ impl Pbft {
         }
     }
 
-    /// What the snapshot's state says that has taken effect, before the first step: nobody waits for it again (B15).
+    /// Records, before the first step, that the snapshot covers an origin's batches up to `last`. Replays of
+    /// them then start no timer (B15).
     pub fn recall_settled(&mut self, origin: Origin, last: u64) {
         self.requests.recall(origin, last);
     }
 
-    /// What was accepted and prepared in the present view counts, for it is durable. The primary goes on above it, or resigns (`early`).
+    /// Counts this replica's logged votes of the current view, which are durable. A primary continues above
+    /// them, or steps down (`early_pre_prepare`).
     fn resume(&mut self) {
         let slots: Vec<Slot> = self.slots.iter().map(|(slot, _)| slot).collect();
         let (me, primary, now) = (self.me, self.primary(), self.peers.moved_at);
@@ -419,8 +419,9 @@ impl Pbft {
         self.assigned = self.assigned.max(self.slots.base());
     }
 
-    /// The view was entered, durably, but perhaps not all that it began with was written: its new-view binds all the same. Without this
-    /// a primary that comes back would assign those slots a second time, and a backup would let it.
+    /// Restores the assignments of the new-view. The view was entered durably, but its acceptances may not
+    /// all have been written. Without this, a restarted primary would assign those slots a second time, and a
+    /// restarted backup would accept that.
     fn bind(&mut self, begun: &[Vote]) {
         let base = self.slots.base();
         for vote in begun.iter().filter(|vote| base < vote.slot) {
@@ -438,7 +439,8 @@ impl Pbft {
         }
     }
 
-    /// What the view began with and was not accepted yet is accepted now, as far as it is known and within the water marks.
+    /// Accepts the new-view's remaining assignments whose values are known and that are within the
+    /// watermarks.
     pub(super) fn accept_the_rest(&mut self, now: Instant, out: &mut Outbox) {
         let rest = |(slot, place): (Slot, &Place)| {
             let is_open = !place.accepted && !place.doubted && self.slots.contains(slot);
@@ -451,10 +453,10 @@ impl Pbft {
         }
     }
 
-    /// Executes what was decided before this life, once.
+    /// Executes the entries that were decided before the restart. Only the first call does anything.
     pub(super) fn replay(&mut self, out: &mut Outbox) {
         let Some(replayed) = self.replayed.take() else { return };
-        // The word about the snapshot's own state may have been lost.
+        // The checkpoint vote for the snapshot's own slot may have been lost.
         self.ask_digest();
         for (digest, entry) in replayed {
             let now = self.peers.moved_at;
@@ -462,11 +464,11 @@ impl Pbft {
         }
         let now = self.peers.moved_at;
         self.accept_the_rest(now, out);
-        // What was written and not yet counted counts now.
+        // Count the votes that were logged before the restart.
         for vote in self.checkpoints.all() {
             if self.checkpoints.own(vote.slot) == Some(vote.digest) {
                 self.count_checkpoint(self.me, vote, out);
-                self.succeed(vote, out);
+                self.send_epoch_vote(vote, out);
             }
         }
         let slots: Vec<Slot> = self.slots.iter().map(|(slot, _)| slot).collect();
@@ -478,13 +480,14 @@ impl Pbft {
 }
 
 impl Replay {
-    /// What was said in an earlier epoch than this one binds nobody any more, and this one begins without proof.
+    /// Moves to the first view of `epoch` if the logged view is older. Votes of earlier epochs no longer
+    /// bind, and an epoch's first view needs no new-view.
     fn enter(&mut self, epoch: u64) {
         if self.view.epoch() < epoch {
             (self.view, self.active, self.proof) = (View::first_of(epoch), true, Body::EMPTY);
         }
     }
-    /// A stable snapshot holds what lies at and below.
+    /// Drops the slots up to `up_to`, which a stable snapshot covers.
     fn forget(&mut self, up_to: Slot) {
         self.said = self.said.split_off(&up_to.next());
         self.slots.forget(up_to);
@@ -498,7 +501,7 @@ impl Replay {
         self.slots.pass_all(slot);
     }
 
-    /// What stands of the present view.
+    /// Restores this replica's acceptances in the current view.
     fn restore_view(&mut self) {
         if !self.active {
             return;
@@ -511,7 +514,7 @@ impl Replay {
         }
     }
 
-    /// What others may still want of these slots.
+    /// Builds the cache of executed slots for lagging peers.
     fn past(&self, decided: VecDeque<(Digest, Entry)>, options: &Options) -> ExecutedSlots {
         let mut past = ExecutedSlots::default();
         for (digest, entry) in decided {
@@ -524,13 +527,13 @@ impl Replay {
         past
     }
 
-    /// What is decided at a slot, if that is known and its value as well.
+    /// Returns the slot's decided digest and its state, if both the decision and the value are known.
     fn decision(&self, slot: Slot) -> Option<(Digest, &Place)> {
         let place = self.slots.get(slot)?;
         Some((place.committed.filter(|digest| place.knows(*digest))?, place))
     }
 
-    /// The slot behind which all that is decided is known, up to and including `slot`.
+    /// Returns the lowest slot after which all decisions up to and including `slot` are known.
     fn decided_since(&self, mut slot: Slot) -> Slot {
         while slot != Slot::ZERO && self.decision(slot).is_some() {
             slot = slot.prev();
@@ -538,7 +541,7 @@ impl Replay {
         slot
     }
 
-    /// Decided slots above `after`, as far as there is no hole.
+    /// The decided slots above `after`, up to the first gap.
     fn decided(&self, after: Slot) -> VecDeque<(Digest, Entry)> {
         let mut decided = VecDeque::new();
         let mut slot = after.next();

@@ -1,4 +1,5 @@
-//! PBFT's entry in the registry, and its answers to the node's questions.
+//! PBFT's entry in the protocol registry, and its implementation of the traits through which the node queries
+//! and controls a core.
 
 // A method that calls its own name reaches the inherent method.
 #![deny(unconditional_recursion)]
@@ -24,7 +25,8 @@ use quorate_core::wire::{Batch, Entry, Message, Record};
 /// digest, to what is signed and when, or to the content of a message.
 const FORMAT: u8 = 10;
 
-/// Most batches of one pre-prepare that are verified ahead of the core. A correct primary assigns no more at a time.
+/// The maximum number of batches in one pre-prepare that are verified ahead of the core. A correct primary
+/// assigns no more at a time.
 const PREVERIFIED_BATCHES_MAX: usize = 64;
 
 impl Registered for Pbft {

@@ -1,31 +1,42 @@
-//! What waits to be ordered, as far as this replica has heard of it, and what is on its way: the watch over the primary.
+//! Tracks the requests that wait to be ordered or executed, and times them in order to detect a faulty PBFT
+//! primary.
 //!
-//! Each request has a time of its own, from when it was first heard of here to when it must be executed. So a primary that orders
-//! others, or orders slowly, resets nobody's time (the delay attack: Clement and others, "Making Byzantine Fault Tolerant Systems
-//! Tolerate Byzantine Faults", NSDI 2009; Amir and others, Prime). Every node has a queue of its own, with a limit of its own, and only the
-//! first few of it are watched: who asks for more than a group can do could else have every primary suspected.
+//! A request is a *batch* of commands. Its *origin* is the node or client that submitted it, with a request
+//! stream (`lane`) and an incarnation (`boot`). A *read marker* is an empty batch whose slot orders a node's
+//! reads.
+//!
+//! Each request has its own timer, which runs from its arrival here. So a primary cannot reset it by ordering
+//! other requests, or by ordering slowly (the delay attack: Clement and others, "Making Byzantine Fault
+//! Tolerant Systems Tolerate Byzantine Faults", NSDI 2009; Amir and others, Prime). Every node has its own
+//! bounded queue, and only the first few batches in it are timed. Otherwise an origin that overloads the
+//! group could make every primary look faulty.
 //!
 //! The limits on an origin, with their reasons:
 //!
-//! - Backups time only an origin's first eight batches, or only its first if more than 64 are waiting. Executing one starts the next timer.
-//!   An origin cannot discredit the primary by overloading the cluster.
-//! - The primary stops verifying signatures of an origin that has 512 batches waiting. A flooding client cannot use up the primary's CPU.
-//! - Each origin may have 512 batches and `1 / (f + 1)` of the byte budget in flight. `f` Byzantine origins still leave a full share for
-//!   the others.
-//! - A batch beyond that share waits at the primary, and is ordered ahead of new arrivals when capacity frees up. Otherwise an origin could
-//!   fill its share, show the backups more batches, and force endless view changes.
-//! - While slots take a quarter of the timeout or more, at most 16 MiB are in flight. A slow disk does not get correct primaries replaced.
+//! - Backups time only an origin's first eight batches, or only its first if more than 64 are waiting.
+//!   Executing one starts the next timer. An origin cannot discredit the primary by overloading the cluster.
+//! - The primary stops verifying signatures of an origin that has 512 batches waiting. A flooding client
+//!   cannot use up the primary's CPU.
+//! - Each origin may have 512 batches and `1 / (f + 1)` of the byte budget in flight. `f` Byzantine origins
+//!   still leave a full share for the others.
+//! - A batch beyond that share waits at the primary, and is ordered ahead of new arrivals when capacity frees
+//!   up. Otherwise an origin could fill its share, show the backups more batches, and force endless view
+//!   changes.
+//! - While slots take a quarter of the timeout or more, at most 16 MiB are in flight. A slow disk does not
+//!   get correct primaries replaced.
 //!
-//! A replayed request is not ordered again and starts no timer. The core receives the store's session table at startup and after a state
-//! transfer, so it knows which requests have been executed.
+//! A replayed request is not ordered again and starts no timer. The core receives the store's session table
+//! at startup and after a state transfer, so it knows which requests have been executed.
 //!
-//! Replays are dropped before any signature check. This covers requests that are executed or already have a slot, and view-changes for past
-//! views. Old read markers are the exception, because a restarted replica may be waiting for one. The primary orders them again, but at
-//! most one per origin and relaying member in a quarter of the timeout.
+//! Replays are dropped before any signature check. This covers requests that are executed or already have a
+//! slot, and view-changes for past views. Old read markers are the exception, because a restarted replica may
+//! be waiting for one. The primary orders them again, but at most one per origin and relaying member in a
+//! quarter of the timeout.
 //!
-//! Forged signatures cost far more to check than to send, so a replica first checks whether it would keep the batch at all. After a peer
-//! relays a batch with an invalid signature, the replica ignores that peer's relayed batches for 50 ms. The pause doubles on each repeat,
-//! up to 2 s, unless the key in question changed at the start of the epoch.
+//! Forged signatures cost far more to check than to send, so a replica first checks whether it would keep the
+//! batch at all. After a peer relays a batch with an invalid signature, the replica ignores that peer's
+//! relayed batches for 50 ms. The pause doubles on each repeat, up to 2 s, unless the key in question changed
+//! at the start of the epoch.
 
 use super::fairness::Turns;
 use super::{Admitted, Pbft, READ_LANE};
@@ -43,59 +54,64 @@ use std::hash::{Hash, Hasher};
 use std::ops::Bound;
 use std::time::Duration;
 
-/// Most batches of one node that are kept.
+/// The maximum number of pending batches per node.
 const PENDING_MAX: usize = 512;
 /// The limit on the total size of those batches, in bytes.
 const PENDING_BYTES_MAX: usize = 64 << 20;
-/// So many of them are watched. The time of another begins when one of those before it is gone.
-const WATCHED_MAX: usize = 8;
+/// How many of a node's pending batches are timed. The next one's timer starts when one of these is gone.
+const TIMED_MAX: usize = 8;
 
-/// No correct client or node has more batches open at the primary: their windows are smaller.
-const MODEST_MAX: usize = 64;
+/// No correct client or node has more batches in flight at the primary, because their congestion windows are
+/// smaller.
+const CORRECT_BATCHES_MAX: usize = 64;
 
-/// So many waiting batches of a node at most are shown to the others at a time,
+/// The maximum number of a node's waiting batches that are sent to other replicas at a time.
 const SHARED_MAX: usize = 16;
-/// and so many bytes, but at least one batch: what follows them on the same links would come late.
+/// The limit on the bytes of those batches, so that they do not delay later messages on the same connections.
+/// At least one batch is sent.
 const SHARED_BYTES_MAX: usize = 256 << 10;
 
-/// Whoever passes on a batch that nobody has signed is not listened to for so long: a look at a signature costs more than to send a false
-/// one.
+/// How long a peer's batches are ignored after it has sent one with an invalid signature. Verifying a
+/// signature costs more than sending a forged one.
 const FORGER_PAUSE: Duration = Duration::from_millis(50);
-/// The pause doubles, up to this, for whoever does it again no longer than this after the last has ended.
+/// The limit on that pause, which doubles if the peer repeats the offence within this time after the last
+/// pause has ended.
 const FORGER_PAUSE_MAX: Duration = Duration::from_secs(2);
 
-/// Stands for no slot that was ever executed: what was kept just now is looked at in any case.
+/// A value for `Requests::refused_at` that differs from every executed slot, so that the waiting batches are
+/// retried in this turn.
 pub(super) const KEPT_NOW: Option<Slot> = Some(Slot(u64::MAX));
 
-/// Most questions for reads that are open.
+/// The maximum number of open read requests.
 const READS_MAX: usize = 256;
 
-/// A batch that somebody is waiting for.
+/// A batch that waits to be executed.
 #[derive(Clone, Debug)]
 struct Pending {
     batch: Batch,
-    /// Since when it is watched, if it is.
+    /// When its timer started, if it is being timed.
     at: Option<Instant>,
-    /// When this view's primary was told of it from here.
+    /// When this replica relayed it to the current primary.
     relayed_at: Option<Instant>,
-    /// When the other replicas were told of it last.
+    /// When this replica last sent it to other replicas.
     shared: Option<Instant>,
 }
 
 impl Pending {
-    /// Whether it is watched for so long.
+    /// Whether its timer has been running for at least `after`.
     fn waits(&self, now: Instant, after: Duration) -> bool {
         self.at.is_some_and(|at| after <= now.since(at))
     }
-    /// Whether others get slots instead, although the primary knows of it: for certain, or if its origin has told it.
+    /// Whether other origins get slots instead, although the primary should know this batch. Counts from when
+    /// this replica relayed it, or else from the start of its timer.
     fn is_passed_over(&self, turns: &Turns, hears_within: Duration) -> bool {
         let relayed_at = self.relayed_at.or(self.at);
         relayed_at.is_some_and(|relayed_at| turns.pass_over(self.batch.origin.node, relayed_at, hears_within))
     }
 }
 
-/// Those of them that others have not been told of for four times as long as they wait before: they may have missed it. Counts as told.
-/// `relayed`: what goes with them.
+/// Appends batches from `waiting` to `relayed`, within the limits, and marks them as sent. A batch is sent
+/// again after four times `after`, because the receivers may have missed it.
 fn tell<'q>(
     waiting: impl Iterator<Item = &'q mut Pending>,
     now: Instant,
@@ -115,26 +131,30 @@ fn tell<'q>(
     }
 }
 
-/// A batch of one node at a slot: lane, boot, sequence, floor, slot.
+/// Identifies one node's batch at a slot: request stream, incarnation, sequence number, lowest pending
+/// sequence number, and slot.
 type Assigned = (u8, u64, u64, u64, Slot);
 
-/// Stands for the slot of what a primary has admitted, and which waits for one (`schedule`).
+/// The placeholder slot of a batch that the primary has admitted but not yet assigned (`schedule`).
 const NO_SLOT: Slot = Slot(u64::MAX);
 
 /// The batches of one node.
 #[derive(Clone, Debug, Default)]
 struct Queue {
-    /// In the order in which they were heard of.
+    /// In order of arrival.
     pending: VecDeque<Pending>,
     bytes: usize,
-    /// Assigned in this view, or about to be, and not executed, with their bytes, and the sum of these.
+    /// The batches that are admitted or assigned in this view but not executed, with their sizes, and the sum
+    /// of those sizes.
     assigned: SortedMap<Assigned, usize>,
     assigned_bytes: usize,
-    /// The newest boot of each lane, and its newest executed sequence.
+    /// For each request stream, its newest incarnation and that incarnation's newest executed sequence
+    /// number.
     executed: SortedMap<u8, (u64, u64)>,
-    /// The lanes whose entry in `executed` is from a later slot than this replica had executed, with that slot.
+    /// The request streams whose entry in `executed` comes from a slot that this replica had not yet
+    /// executed, with that slot.
     recalled_at: SortedMap<u8, Slot>,
-    /// When each has last had a marker ordered again.
+    /// For each relaying member, when it last had an executed read marker ordered again.
     repeated: SortedMap<NodeId, Instant>,
 }
 
@@ -142,17 +162,19 @@ struct Queue {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Requests {
     queues: SortedMap<NodeId, Queue>,
-    /// Reads of this node that wait for their marker, by its number.
+    /// The ids of this node's reads that wait for their marker.
     reads: SortedSet<u64>,
-    /// Who was served in this view.
+    /// Which origins got slots in this view.
     pub turns: Turns,
-    /// When others were last told of what waits.
+    /// When the waiting batches were last checked for sharing and relaying.
     pub shown_at: Instant,
-    /// At a primary: something that waits here found no room when this was executed last, or came since (`KEPT_NOW`).
+    /// At a primary: the executed slot at which a waiting batch was last refused for lack of space, or
+    /// `KEPT_NOW` if one has arrived since.
     pub refused_at: Option<Slot>,
-    /// Who has passed on what nobody has signed, when, and for how long it is not listened to.
+    /// The peers that have sent batches with invalid signatures, when, and for how long they are ignored.
     forgers: SortedMap<NodeId, (Instant, Duration)>,
-    /// Whose keys changed when this epoch began. A correct replica that is behind passes on what they signed before.
+    /// The nodes whose keys changed when this epoch began. A correct but lagging replica may relay batches
+    /// signed with their old keys.
     rekeyed: SortedSet<NodeId>,
 }
 
@@ -160,7 +182,8 @@ fn key(entry: &Entry) -> Assigned {
     (entry.origin.lane, entry.origin.boot, entry.sequence, entry.min_pending, entry.slot)
 }
 
-/// Under the batch's floor or a later one, which counts in more cases.
+/// Whether the batch is assigned with the same or a higher `min_pending`. A higher one lets it take effect in
+/// more cases.
 fn is_assigned(assigned: &SortedMap<Assigned, usize>, batch: &Batch) -> bool {
     let at = |min_pending, slot| (batch.origin.lane, batch.origin.boot, batch.sequence, min_pending, slot);
     assigned.range(at(batch.min_pending, Slot::ZERO)..=at(u64::MAX, Slot(u64::MAX))).next().is_some()
@@ -171,8 +194,9 @@ impl Queue {
         let Origin { lane, boot, .. } = batch.origin;
         self.executed.get(&lane).is_some_and(|newest| (boot, batch.sequence) <= *newest)
     }
-    /// Whether it was executed and must not be ordered again. What was read before a start is in no state: a marker that somebody shows
-    /// again is ordered again, which settles it everywhere.
+    /// Whether the batch was executed and must not be ordered again. Read markers are exempt because
+    /// snapshots do not record them. A marker that is sent again is ordered again, which clears it on all
+    /// replicas.
     fn is_done(&self, batch: &Batch) -> bool {
         let may_repeat = batch.origin.lane == READ_LANE || canary::on(Canary::ReplayedRequest);
         self.is_settled(batch) && !may_repeat
@@ -187,19 +211,20 @@ impl Queue {
         self.assigned_bytes -= waited.unwrap_or(0);
         self.admit(key(entry), entry.body.len());
     }
-    /// Keeps those assignments of which this is so.
+    /// Keeps the assignments for which `stays` returns true.
     fn retain_assigned(&mut self, stays: impl Fn(&Assigned) -> bool) {
         self.assigned.retain(|assigned, _| stays(assigned));
         self.assigned_bytes = self.assigned.values().sum();
     }
-    /// Watches as many as are to be, from now on those that were not. Whoever asks for more than any correct origin does gets one slot at a
-    /// time (`schedule`), so its second waits for the first.
+    /// Starts the timers of the first pending batches. An origin that has more batches than a correct one
+    /// gets one slot at a time (`schedule`), so only its first batch is timed.
     fn watch(&mut self, now: Instant) {
-        let most = if MODEST_MAX < self.pending.len() { 1 } else { WATCHED_MAX };
+        let most = if CORRECT_BATCHES_MAX < self.pending.len() { 1 } else { TIMED_MAX };
         self.pending.iter_mut().take(most).for_each(|pending| _ = pending.at.get_or_insert(now));
     }
-    /// What an executed batch settles: itself, what its origin had given up before it, and what an earlier life had wanted. How many of the
-    /// watched were waited for, and for how long together.
+    /// Removes the pending batches that an executed entry settles: the batch itself, earlier ones that its
+    /// origin has abandoned, and those of earlier incarnations. Returns how many of them were timed, and
+    /// their total wait.
     fn forget(&mut self, now: Instant, entry: &Entry) -> (u64, Duration) {
         let (origin, bytes) = (entry.origin, &mut self.bytes);
         let (mut waits, mut waited) = (0, Duration::ZERO);
@@ -220,18 +245,19 @@ impl Queue {
 }
 
 impl Requests {
-    /// Frees unused capacity. An emptied map keeps its last node.
+    /// Frees unused capacity. The map is rebuilt because an emptied one keeps its last tree node.
     pub fn shrink(&mut self) {
         for queue in self.queues.values_mut() {
             queue.pending.shrink_to_fit();
             queue.assigned = std::mem::take(&mut queue.assigned).into_iter().collect();
         }
     }
-    /// Whether this batch would have no effect any more.
+    /// Whether this batch can no longer take effect.
     pub fn is_settled(&self, batch: &Batch) -> bool {
         self.queues.get(&batch.origin.node).is_some_and(|queue| queue.is_settled(batch))
     }
-    /// Whether just this waits here, signed. Under a lower floor than its client has said since, it takes effect in fewer cases.
+    /// Whether this batch is pending here with a signature. A copy with a lower `min_pending` also matches,
+    /// because it takes effect in fewer cases.
     pub fn is_pending(&self, batch: &Batch) -> bool {
         let is_same = |Pending { batch: known, .. }: &Pending| {
             (known.origin, known.sequence) == (batch.origin, batch.sequence)
@@ -240,18 +266,19 @@ impl Requests {
         };
         self.queues.get(&batch.origin.node).is_some_and(|queue| queue.pending.iter().any(is_same))
     }
-    /// Whether as much of this origin waits here as may.
+    /// Whether this origin's queue is full.
     pub fn is_full(&self, origin: Origin) -> bool {
         let is_full = |queue: &Queue| PENDING_MAX <= queue.pending.len();
         origin.lane != READ_LANE && self.queues.get(&origin.node).is_some_and(is_full)
     }
-    /// Whether the batch would be kept here. Asked before anybody looks at its signature, which costs more.
+    /// Whether the batch would be kept. This is checked before its signature, which costs more.
     pub fn is_news(&self, batch: &Batch) -> bool {
         let is_done = self.queues.get(&batch.origin.node).is_some_and(|queue| queue.is_done(batch));
         !is_done && !self.is_full(batch.origin) && !self.is_pending(batch)
     }
-    /// Whether a primary has to look at a batch that is news, and that `from` passes on. Not if it has a slot. A marker that was executed gets
-    /// another, but one in a `pause`: whoever replays them all would fill the share of their origin.
+    /// Whether the primary must process a new batch that `from` has relayed. It need not if the batch has a
+    /// slot. An executed read marker gets another slot, but only one per `pause`, or a member that replays
+    /// them all could fill their origin's share.
     fn needs_slot(&mut self, now: Instant, from: NodeId, batch: &Batch, pause: Duration) -> bool {
         let Some(queue) = self.queues.get_mut(&batch.origin.node) else { return true };
         if is_assigned(&queue.assigned, batch) {
@@ -265,18 +292,19 @@ impl Requests {
         }
         true
     }
-    /// What this one passes on is not worth a look now.
+    /// Whether batches from `node` are currently ignored because it has sent a forged one.
     pub fn is_forger(&self, now: Instant, node: NodeId) -> bool {
         self.forgers.get(&node).is_some_and(|(at, pause)| now.since(*at) < *pause)
     }
-    /// It has passed on what `origin` has not signed.
+    /// Records that `node` has sent a batch that `origin` did not sign.
     pub fn forged(&mut self, now: Instant, node: NodeId, origin: NodeId) {
         let lately = self.forgers.get(&node).filter(|(at, pause)| now.since(*at) < *pause + FORGER_PAUSE_MAX);
         let again = lately.filter(|_| !self.rekeyed.contains(&origin));
         let pause = again.map_or(FORGER_PAUSE, |(_, pause)| FORGER_PAUSE_MAX.min(2 * *pause));
         self.forgers.insert(node, (now, pause));
     }
-    /// What a state says that has taken effect, which was not executed here.
+    /// Records from a snapshot that an origin's batches up to `last` have taken effect, although this replica
+    /// did not execute them.
     pub fn recall(&mut self, origin: Origin, last: u64) {
         if origin.node != OPERATOR {
             let queue = self.queues.entry(origin.node).or_default();
@@ -284,16 +312,20 @@ impl Requests {
             queue.recalled_at.remove(&origin.lane);
         }
     }
-    /// Like `recall`, from the state at `slot`, which this replica has yet to reach. The entries up to there must not be judged again:
+    /// Like `recall`, for the state at `slot`, which this replica has yet to reach. The entries up to there
+    /// must not be classified again:
     ///
-    /// 1. The log holds batches 3, 1 and 2 of a lane. Batch 3 is a gap, so the state says 2.
-    /// 2. Judged against 2, batch 3 seems to have taken effect. Its origin sends it again, and this replica drops it as a replay.
+    /// 1. The log holds batches 3, 1 and 2 of a request stream. Batch 3 follows a gap and has no effect, so
+    ///    the state says 2.
+    /// 2. Compared with 2, batch 3 seems to have taken effect. Its origin sends it again, and this replica
+    ///    drops it as a replay.
     /// 3. Each later batch then follows a gap in the store, and is dropped in the same way.
     pub fn recall_ahead(&mut self, origin: Origin, last: u64, slot: Slot) {
         self.recall(origin, last);
         self.queues.entry(origin.node).and_modify(|queue| _ = queue.recalled_at.insert(origin.lane, slot));
     }
-    /// Whether the primary may assign a slot to the batch: each node has a share of so many batches and bytes, or one that is longer.
+    /// Checks whether the primary may assign a slot to the batch. Each node's share is `batches_max` batches
+    /// and `bytes_max` bytes, or a single larger batch.
     pub fn admit(&mut self, batch: &Batch, (batches_max, bytes_max): (usize, usize)) -> Admitted {
         if *batch == Batch::default() {
             return Ok(());
@@ -302,7 +334,7 @@ impl Requests {
         if is_assigned(&queue.assigned, batch) {
             return Err(RefusalKind::Void);
         }
-        // As far as can be known here; the store would say so as well (B15).
+        // The batch is known to be a replay, which the store would also ignore (B15).
         if queue.is_done(batch) {
             return Err(RefusalKind::Void);
         }
@@ -314,11 +346,11 @@ impl Requests {
         }
         Ok(())
     }
-    /// Whether nobody has more batches open at this primary than a correct origin does.
-    pub fn are_modest(&self) -> bool {
-        self.queues.values().all(|queue| queue.assigned.len() <= MODEST_MAX)
+    /// Whether no origin has more batches in flight at this primary than a correct one would.
+    pub fn has_no_greedy_origin(&self) -> bool {
+        self.queues.values().all(|queue| queue.assigned.len() <= CORRECT_BATCHES_MAX)
     }
-    /// It will get a slot when its turn comes.
+    /// Records that the batch is scheduled for a slot.
     pub fn admitted(&mut self, batch: &Batch) {
         let Origin { node, lane, boot } = batch.origin;
         if batch.origin != Origin::default() {
@@ -326,14 +358,14 @@ impl Requests {
             self.queues.entry(node).or_default().admit(key, batch.body.len());
         }
     }
-    /// A slot was assigned to it, here or by the primary.
+    /// Records that this replica or the primary has assigned a slot to the batch.
     pub fn assigned(&mut self, entry: &Entry) {
         if entry.origin != Origin::default() {
             let queue = self.queues.entry(entry.origin.node).or_default();
             queue.assign(entry);
         }
     }
-    /// Another view: assignments of the last one count no longer.
+    /// Forgets the assignments and relays of the view that is being left.
     pub fn leave_view(&mut self) {
         for queue in self.queues.values_mut() {
             queue.retain_assigned(|_| false);
@@ -341,7 +373,7 @@ impl Requests {
         }
         self.turns = Turns::default();
     }
-    /// A value was executed. How many batches were waited for that it settles, and for how long together.
+    /// Records an executed entry. Returns how many timed batches it settles, and their total wait.
     pub fn executed(&mut self, now: Instant, entry: &Entry) -> (u64, Duration) {
         let Origin { node, lane, boot } = entry.origin;
         if entry.origin == Origin::default() {
@@ -351,8 +383,9 @@ impl Requests {
         queue.assigned_bytes -= queue.assigned.remove(&key(entry)).unwrap_or(0);
         let newest = queue.executed.entry(lane).or_default();
         let last = if newest.0 == boot { newest.1 } else { 0 };
-        // A gap took no effect, and its origin sends it again: only what certainly did is not assigned again.
-        // What an operator says is the store's alone to judge: of two amendments for one epoch the later may be the one that takes effect.
+        // A batch after a gap has no effect, and its origin sends it again. So only a batch that certainly
+        // took effect is marked as executed. An operator's batches are left to the store: of two
+        // reconfiguration requests for one epoch, the later may be the one that takes effect.
         if node != OPERATOR
             && newest.0 <= boot
             && queue.recalled_at.get(&lane).is_none_or(|slot| *slot < entry.slot)
@@ -364,21 +397,23 @@ impl Requests {
         queue.watch(now);
         settled
     }
-    /// Up to this slot something is executed. It need not be what the primary had assigned here: a liar may tell one replica of other
-    /// values than all others, for ever.
+    /// Forgets the assignments up to the executed slot. They may differ from the executed values, because a
+    /// Byzantine primary can keep sending one replica different values than all the others.
     pub fn pass(&mut self, executed: Slot) {
         self.queues.values_mut().for_each(|queue| queue.retain_assigned(|(.., slot)| executed < *slot));
     }
-    /// The state came whole from others: what was waited for may be in it. Whoever still waits asks again.
+    /// Drops all pending batches after a state transfer, which may have covered them. Origins that are still
+    /// waiting will resend.
     pub fn clear_pending(&mut self) {
         self.queues.values_mut().for_each(|queue| {
             queue.pending.clear();
             queue.bytes = 0;
         });
     }
-    /// The keys of these nodes have changed: what they signed before is believed no more, and those who still are there sign it again.
+    /// Drops the pending batches of nodes whose keys have changed. The old signatures are no longer valid,
+    /// and the remaining nodes sign their batches again.
     pub fn forget_nodes(&mut self, is_stale: impl Fn(NodeId) -> bool) {
-        // What seemed forged may have been signed with the new ones.
+        // Batches that seemed forged may have been signed with the new keys.
         self.forgers.clear();
         self.rekeyed = (0..=u8::MAX).map(NodeId).filter(|node| is_stale(*node)).collect();
         for (_, queue) in self.queues.iter_mut().filter(|(node, _)| self.rekeyed.contains(node)) {
@@ -386,16 +421,17 @@ impl Requests {
             queue.bytes = 0;
         }
     }
-    /// Forgets which batches of a position were executed, because it has a new holder.
+    /// Forgets which batches of a node position were executed, because another node has taken over that
+    /// position.
     pub fn forget_executed(&mut self, position: NodeId) {
         self.queues.entry(position).and_modify(|queue| queue.executed.clear());
     }
-    /// Whether a batch of this node waits, or stands in a slot that is not executed.
+    /// Whether a batch of this node is pending, or assigned and not yet executed.
     pub fn hears(&self, node: NodeId) -> bool {
         let is_under_way = |queue: &Queue| !queue.pending.is_empty() || !queue.assigned.is_empty();
         self.queues.get(&node).is_some_and(is_under_way)
     }
-    /// Somebody waits for this batch. Whether that is news.
+    /// Adds a pending batch, and returns whether it was added.
     fn hear(&mut self, now: Instant, batch: Batch) -> bool {
         let queue = self.queues.entry(batch.origin.node).or_default();
         if queue.is_settled(&batch) {
@@ -405,20 +441,22 @@ impl Requests {
             pending.batch.origin == batch.origin && pending.batch.sequence == batch.sequence
         };
         if let Some(known) = queue.pending.iter_mut().find(same) {
-            // Its origin has given up an earlier one: it goes again with a higher floor, and its time goes on. A liar's other commands
-            // under the same number are not listened to.
+            // The origin has abandoned an earlier batch, and resends this one with a higher `min_pending`.
+            // Its timer keeps running. Other commands that a Byzantine origin sends under the same number are
+            // ignored.
             if known.batch.min_pending < batch.min_pending && known.batch.body.len() == batch.body.len() {
                 known.batch = batch;
             }
             return false;
         }
-        // A marker of reads stands for those before it too. The first stays beside it: reads overlap, and each has a time of its own.
+        // A read marker also covers the earlier ones. The first is kept anyway, because reads overlap and
+        // each needs its own timer.
         if batch.origin.lane == READ_LANE {
             let mut first = true;
             queue
                 .pending
                 .retain(|pending| pending.batch.origin != batch.origin || std::mem::take(&mut first));
-            // Those of a liar are not empty.
+            // A Byzantine origin's markers may have bodies.
             queue.bytes = queue.pending.iter().map(|pending| pending.batch.body.len()).sum();
         }
         let bytes = queue.bytes + batch.body.len();
@@ -430,22 +468,23 @@ impl Requests {
         queue.watch(now);
         true
     }
-    /// The primary is told of what was heard last of this node.
+    /// Records that this node's newest pending batch is being relayed to the primary.
     fn mark_newest_relayed(&mut self, now: Instant, node: NodeId) {
         let newest = self.queues.get_mut(&node).and_then(|queue| queue.pending.back_mut());
         newest.expect("it was heard").relayed_at = Some(now);
     }
-    /// The link to the primary came up anew: it may have heard of nothing.
-    pub fn untell(&mut self) {
+    /// Marks all pending batches as unsent after a reconnection to the primary, which may have missed them.
+    pub fn mark_unsent(&mut self) {
         let all = self.queues.values_mut().flat_map(|queue| &mut queue.pending);
         all.for_each(|pending| (pending.relayed_at, pending.shared) = (None, None));
     }
-    /// Whether the primary passes somebody over of whose batch it was told from here, and which is no longer than it always has `bytes_max` for.
+    /// Whether the primary is skipping a batch that this replica has relayed to it. Only batches up to
+    /// `bytes_max` count, for which a correct primary always has space.
     pub fn is_passed_over(&self, hears_within: Duration, bytes_max: usize) -> bool {
         let over = |queue: &Queue| {
             let is_relayed =
                 |pending: &&Pending| pending.relayed_at.is_some() && pending.batch.origin.lane != READ_LANE;
-            let mut relayed = queue.pending.iter().take(WATCHED_MAX).filter(is_relayed);
+            let mut relayed = queue.pending.iter().take(TIMED_MAX).filter(is_relayed);
             let fits = |pending: &&Pending| {
                 pending.batch.body.len() <= bytes_max && pending.batch.origin.node != OPERATOR
             };
@@ -456,7 +495,8 @@ impl Requests {
         };
         self.queues.values().any(over)
     }
-    /// Batches of node `me` that have waited for so long, or seem to be passed over, so that others should hear of them.
+    /// Returns the batches of node `me` that other replicas should learn of, because they have waited for
+    /// `after` or seem to be skipped.
     pub fn share(&mut self, me: NodeId, now: Instant, after: Duration, hears_within: Duration) -> Vec<Batch> {
         let Some(Queue { pending, assigned, .. }) = self.queues.get_mut(&me) else { return Vec::new() };
         let is_passed_over = |pending: &Pending| {
@@ -468,7 +508,7 @@ impl Requests {
         tell(ordered.filter(waits), now, after, &mut relayed);
         relayed
     }
-    /// The read markers of node `me` that have waited for so long.
+    /// Returns the read markers of node `me` that have waited for `after`.
     pub fn share_markers(&mut self, me: NodeId, now: Instant, after: Duration) -> Vec<Batch> {
         let (pending, mut relayed) = (self.queues.get_mut(&me).map(|queue| &mut queue.pending), Vec::new());
         let is_due =
@@ -476,8 +516,9 @@ impl Requests {
         tell(pending.into_iter().flatten().filter(is_due), now, after, &mut relayed);
         relayed
     }
-    /// Batches of others that have waited for so long without a slot, or seem to be passed over: their origin told everybody, and perhaps
-    /// could not tell the primary. Not at once: most often it did, and what is long would come to the primary from each backup.
+    /// Returns other origins' batches that have waited for `after` without a slot, or seem to be skipped.
+    /// Their origin sent them to all replicas, but may not have reached the primary. Relaying at once would
+    /// usually be needless, and the primary would get each large batch from every backup.
     pub fn relay(&mut self, me: NodeId, now: Instant, after: Duration, hears_within: Duration) -> Vec<Batch> {
         let (turns, mut relayed) = (&self.turns, Vec::new());
         let waits =
@@ -489,7 +530,7 @@ impl Requests {
         }
         relayed
     }
-    /// Whether something of the batch's origin waits here without a slot.
+    /// Whether a batch of this origin is pending without a slot.
     fn has_unassigned(&self, origin: Origin) -> bool {
         let queue = self.queues.get(&origin.node);
         queue.is_some_and(|queue| {
@@ -498,7 +539,7 @@ impl Requests {
             waiting.any(|batch| batch.origin == origin && is_open(batch))
         })
     }
-    /// Since when the oldest of them waits.
+    /// When the oldest running timer started.
     pub fn oldest(&self) -> Option<Instant> {
         let of = |queue: &Queue| match canary::on(Canary::AnyProgressResetsTheWatch) {
             true => queue.pending.iter().rev().find_map(|pending| pending.at),
@@ -506,8 +547,8 @@ impl Requests {
         };
         self.queues.values().filter_map(of).min()
     }
-    /// What waits here without a slot, one of each node in turn, as far as there is room where each may have so many batches under way. Whose
-    /// turn was `last` comes last, or there might never be room for others.
+    /// Returns the pending batches without a slot, one per node in rotation, up to `batches_max` in flight
+    /// per node. The node that was served `last` comes last, or the others might never get space.
     pub fn unassigned(&self, batches_max: usize, last: NodeId) -> Vec<Batch> {
         let of_node = |queue: &Queue| {
             let pending = queue.pending.iter().map(|pending| &pending.batch);
@@ -520,7 +561,7 @@ impl Requests {
         let longest = open.iter().map(Vec::len).max().unwrap_or(0);
         (0..longest).flat_map(|at| open.iter().filter_map(move |of_node| of_node.get(at))).cloned().collect()
     }
-    /// Whether there may be more than that.
+    /// Whether `unassigned` may have left out batches because of `batches_max`.
     pub fn is_short(&self, batches_max: usize) -> bool {
         self.queues.values().any(|queue| batches_max <= queue.assigned.len() && !queue.pending.is_empty())
     }
@@ -554,27 +595,29 @@ impl Requests {
 }
 
 impl Pbft {
-    /// The own route has sent a batch to the primary, or somebody tells of one that waits: "if the client does not receive replies soon
-    /// enough, it broadcasts the request to all replicas ... the replica relays the request to the primary" (TOCS 2002, 4.2).
+    /// Handles a batch that this node has sent to the primary, or that another node reports as waiting: "if
+    /// the client does not receive replies soon enough, it broadcasts the request to all replicas ... the
+    /// replica relays the request to the primary" (TOCS 2002, 4.2).
     pub(super) fn on_request(&mut self, now: Instant, from: NodeId, batch: Batch, out: &mut Outbox) {
         let is_void = batch.origin.node == OPERATOR && !self.is_valid_reconfig(&batch);
         if !self.is_member() || is_void {
             return;
         }
         if from == batch.origin.node && self.is_mac_only(&batch) {
-            // Nobody watches the primary because of that: what it does not get, the client sends again, to all and signed.
+            // A MAC-only batch starts no timer. If it is not ordered, the client signs it and sends it to all
+            // replicas.
             if self.is_primary() && !self.must_sign(batch.origin.node) {
                 let _: Admitted = self.assign(batch);
             }
             return;
         }
-        if from != self.me && !self.is_worth_a_look(now, from, &batch) {
+        if from != self.me && !self.is_worth_verifying(now, from, &batch) {
             return;
         }
-        // A peer's word for an own batch is no better than for another's.
+        // A batch from a peer needs a valid signature even if it names this node as its origin.
         let is_authentic = if from == self.me { self.is_authentic(&batch) } else { self.is_signed(&batch) };
         if !is_authentic && !canary::on(Canary::ProposeUnchecked) {
-            // Whoever passes it on should have looked; its origin may never have heard of it.
+            // The sender should have verified it. The named origin may know nothing about it.
             self.requests.forged(now, from, batch.origin.node);
             report_bad_request(self.group, from, out);
             return;
@@ -583,8 +626,8 @@ impl Pbft {
         self.reconsider_all(out);
     }
 
-    /// Whether anything would come of the batch: asked before its signature is looked at.
-    fn is_worth_a_look(&mut self, now: Instant, from: NodeId, batch: &Batch) -> bool {
+    /// Whether the batch could have any effect. This is checked before its signature.
+    fn is_worth_verifying(&mut self, now: Instant, from: NodeId, batch: &Batch) -> bool {
         if !self.requests.is_news(batch) || self.requests.is_forger(now, from) {
             return false;
         }
@@ -596,21 +639,23 @@ impl Pbft {
 
     fn watch(&mut self, now: Instant, batch: Batch, out: &mut Outbox) {
         if self.is_primary() {
-            // Refused or not, its origin asks again.
+            // If the batch is refused, its origin resends it.
             let _: Admitted = self.order(now, batch);
             return;
         }
         let is_others = self.members.contains(&batch.origin.node) && batch.origin.node != self.me;
-        // A member tells others of what has waited for a while. What a client tells everybody the primary has most often heard (`relay`).
+        // A member shares only batches that have already waited, so relay them at once. A client's broadcast
+        // has usually reached the primary too (`relay`).
         if self.requests.hear(now, batch.clone()) && is_others && self.active {
             self.requests.mark_newest_relayed(now, batch.origin.node);
             out.send(Target::One(self.primary()), Message::Request { batch });
         }
     }
 
-    /// Lines up a batch that is authentic for a slot, or keeps it until there is room (`order_kept`): whoever tells of it suspects this
-    /// replica until it is executed, and if its origin sent it again at once, a slow group would be slower for that. What nobody has signed
-    /// is not kept, nor what a full disk has no room for. Nothing overtakes what waits: it would take no effect.
+    /// Queues an authenticated batch for a slot, or keeps it until there is space (`order_kept`). Keeping it
+    /// matters because backups suspect this primary until it is executed, and immediate resending would slow
+    /// down a slow group further. Unsigned batches are not kept, nor is anything while the disk is full. A
+    /// batch never overtakes a waiting batch of its origin, because it would have no effect.
     pub(super) fn order(&mut self, now: Instant, batch: Batch) -> Admitted {
         let may_wait = batch.signature != Signature::NONE && self.log_space != LogSpace::None;
         if !(may_wait && self.requests.has_unassigned(batch.origin)) {
@@ -625,16 +670,16 @@ impl Pbft {
         Err(if self.requests.is_pending(&batch) { RefusalKind::Void } else { RefusalKind::Overloaded })
     }
 
-    /// Orders what was kept when there is room for it. Before anything new is heard: a node that always uses all of its share would else
-    /// keep a few of its batches back, and have the view left for them.
+    /// Orders the kept batches once there is space. This runs before new batches arrive. Otherwise a node
+    /// that always fills its share could starve a few of its own batches, and so force a view change.
     pub(super) fn order_kept(&mut self, now: Instant, out: &mut Outbox) {
         if self.requests.refused_at.is_some_and(|at| at != self.executed) {
             self.order_pending();
-            self.pump(now, out);
+            self.assign_slots(now, out);
         }
     }
 
-    /// Reads are ordered: a batch without commands, of this node's own, marks the slot that they must see.
+    /// Orders a read: this node submits an empty batch, the read marker, whose slot the read must see.
     pub(super) fn read(&mut self, now: Instant, id: u64, out: &mut Outbox) {
         if self.leader().is_none() {
             out.refuse(Refused::Reads { id }, RefusalKind::NotLeader { leader: None });
@@ -643,14 +688,14 @@ impl Pbft {
         let again = !self.requests.reads.is_empty();
         self.requests.reads.insert(id);
         if READS_MAX < self.requests.reads.len() {
-            // Whoever asked so long ago has asked again since.
+            // A read this old has been retried since.
             self.requests.reads.pop_first();
         }
         let origin = Origin { node: self.me, lane: READ_LANE, boot: self.boot };
         let mut batch = Batch { origin, sequence: id, min_pending: id, ..Batch::default() };
         batch.signature = self.keys.sign(&signed_batch(self.group, &batch));
         if self.is_primary() {
-            // What is kept is on its way.
+            // `Void` means that the marker was kept, and will be ordered later.
             if let Err(why) = self.propose(now, batch, out)
                 && why != RefusalKind::Void
             {
@@ -659,7 +704,8 @@ impl Pbft {
             return;
         }
         self.requests.hear(now, batch.clone());
-        // The first of several unanswered has waited: perhaps the primary does not want to hear.
+        // If an earlier read is still unanswered after the stall threshold, the primary may be ignoring this
+        // node. Then send to all replicas.
         let late =
             again && self.requests.oldest().is_some_and(|at| self.peers.stall_after() <= now.since(at));
         let to = match self.leader().filter(|_| !late) {
@@ -669,7 +715,8 @@ impl Pbft {
         out.send(to, Message::Request { batch });
     }
 
-    /// A marker was executed: the reads that wait for it, and for those before it, see everything acknowledged before they were asked.
+    /// Answers the reads that wait for an executed marker or for earlier ones. They see everything that was
+    /// acknowledged before they began.
     pub(super) fn answer_reads(&mut self, entry: &Entry, out: &mut Outbox) {
         let own = Origin { node: self.me, lane: READ_LANE, boot: self.boot };
         if entry.origin == own {
@@ -681,7 +728,7 @@ impl Pbft {
         }
     }
 
-    /// When the primary will be suspected: a request, or an assignment of its own, has waited for too long.
+    /// When the primary will be suspected, because a request or an assigned slot has waited too long.
     pub(super) fn suspicion_at(&self) -> Option<Instant> {
         if !self.active || !self.is_member() || !self.may_execute() {
             return None;
@@ -690,7 +737,8 @@ impl Pbft {
         let mut unexecuted =
             self.slots.above(self.executed).filter(|(_, place)| place.accepted || place.doubted);
         let assigned = unexecuted.next().map(|(_, place)| place.since);
-        // A primary whose own assignments come to no end has no quorum in this view, and makes room for one who may.
+        // A primary times only its own assignments. If they are not decided, it has no quorum in this view,
+        // and makes way for another primary.
         let pending = if self.is_primary() { None } else { self.requests.oldest() };
         let oldest = [pending, assigned].into_iter().flatten().min();
         let oldest = oldest.map(|at| at.max(self.delivery.lagged_at));
@@ -719,7 +767,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_that_overlap_wait_each_for_as_long_as_its_own_marker() {
+    fn overlapping_reads_are_timed_by_their_own_markers() {
         let mut requests = Requests::default();
         (1..=5).for_each(|at| assert!(requests.hear(Instant(at), marker(at))));
         assert_eq!(
@@ -734,7 +782,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_of_a_liar_that_call_themselves_markers_of_reads_are_counted_as_others_are() {
+    fn read_markers_with_bodies_count_towards_the_byte_limit() {
         let mut requests = Requests::default();
         for sequence in 1..=5 {
             assert!(requests.hear(Instant(0), Batch { body: batch(1, 1).body, ..marker(sequence) }));
@@ -744,7 +792,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_has_a_share_of_bytes_and_what_is_passed_counts_no_longer() {
+    fn a_node_has_a_share_of_bytes_that_executed_slots_free_again() {
         let (mut requests, long) = (Requests::default(), Body::new(vec![1; 6].into()));
         let long = |sequence| Batch { body: long.clone(), ..batch(1, sequence) };
         let admit = |requests: &mut Requests, batch| requests.admit(&batch, (9, 5));
@@ -752,7 +800,7 @@ mod tests {
         requests.assigned(&entry(1, &long(1)));
         assert_eq!(admit(&mut requests, long(2)), Err(RefusalKind::Overloaded));
         assert_eq!(admit(&mut requests, batch(2, 1)), Ok(()), "another has a share of its own");
-        // What all others have executed there was something else.
+        // The other replicas executed a different batch at that slot.
         requests.executed(Instant(1), &entry(1, &batch(2, 1)));
         assert_eq!(admit(&mut requests, long(2)), Err(RefusalKind::Overloaded));
         requests.pass(Slot(1));
@@ -760,9 +808,9 @@ mod tests {
         assert_eq!(admit(&mut requests, long(2)), Ok(()));
     }
 
-    /// To look at a signature costs a primary more than it costs whoever sends requests without end.
+    /// Verifying a signature costs the primary more than sending a request costs a flooding client.
     #[test]
-    fn a_primary_looks_at_no_signature_of_what_it_could_not_keep() {
+    fn a_primary_does_not_verify_a_batch_that_it_could_not_keep() {
         let (mut replica, now) = (super::super::checked::tests::replica(), Instant::ZERO);
         let mut out = Outbox::default();
         out.enter(quorate_core::base::GROUP_ONE);
@@ -777,10 +825,10 @@ mod tests {
         assert!(replica.requests.is_forger(now, NodeId(2)), "there is room for one");
     }
 
-    /// Who asks for more than a group can do could have every primary suspected.
+    /// Otherwise an origin that overloads the group could make every primary look faulty.
     #[test]
-    fn only_the_first_few_of_a_node_are_watched_and_the_next_once_one_of_them_is_executed() {
-        let (mut requests, most) = (Requests::default(), WATCHED_MAX as u64);
+    fn only_a_nodes_first_batches_are_timed_and_each_execution_starts_the_next_timer() {
+        let (mut requests, most) = (Requests::default(), TIMED_MAX as u64);
         (1..=2 * most).for_each(|sequence| assert!(requests.hear(Instant(0), batch(1, sequence))));
         for sequence in 1..=most {
             assert_eq!(requests.oldest(), Some(Instant(0)));
@@ -794,10 +842,10 @@ mod tests {
         assert_eq!((requests.len(), requests.oldest()), (0, None));
     }
 
-    /// Such a one gets one slot at a time.
+    /// Such an origin gets one slot at a time.
     #[test]
-    fn of_who_asks_for_more_than_any_correct_node_only_the_first_is_watched() {
-        let (mut requests, most) = (Requests::default(), MODEST_MAX as u64 + 10);
+    fn only_the_first_batch_of_a_greedy_origin_is_timed() {
+        let (mut requests, most) = (Requests::default(), CORRECT_BATCHES_MAX as u64 + 10);
         (1..=most).for_each(|sequence| assert!(requests.hear(Instant(0), batch(1, sequence))));
         (1..=9).for_each(|at| _ = requests.executed(Instant(at), &entry(at, &batch(1, at))));
         assert_eq!(
@@ -808,7 +856,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_state_knows_to_have_taken_effect_nobody_waits_for() {
+    fn a_batch_that_a_snapshot_covers_starts_no_timer() {
         let mut requests = Requests::default();
         requests.recall(batch(1, 7).origin, 7);
         assert!(!requests.is_news(&batch(1, 7)) && !requests.hear(Instant(0), batch(1, 7)));
@@ -817,7 +865,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_passed_over_is_noticed_and_shown_to_others_once() {
+    fn a_skipped_batch_is_noticed_and_shared_once() {
         const WITHIN: Duration = Duration::from_millis(8);
         let later = |ms| Instant::ZERO.after(Duration::from_millis(ms));
         let (mut requests, victim) = (Requests::default(), batch(1, 1));
@@ -839,7 +887,7 @@ mod tests {
         assert!(requests.is_passed_over(WITHIN, 9));
         assert!(!requests.is_passed_over(WITHIN, 0), "there is no room for it");
         let relayed = requests.clone();
-        requests.untell();
+        requests.mark_unsent();
         assert!(!requests.is_passed_over(WITHIN, 9), "the link was lost, and perhaps what was told");
         requests = relayed;
         requests.leave_view();
@@ -849,7 +897,7 @@ mod tests {
     }
 
     #[test]
-    fn whose_turn_was_last_is_last_where_there_is_little_room() {
+    fn the_origin_served_last_comes_last_when_space_is_short() {
         let mut requests = Requests::default();
         for (node, sequence) in [(1, 1), (1, 2), (2, 1), (3, 1)] {
             assert!(requests.hear(Instant(0), batch(node, sequence)));
@@ -860,7 +908,7 @@ mod tests {
     }
 
     #[test]
-    fn who_passes_on_what_a_former_key_has_signed_is_soon_listened_to_again() {
+    fn relaying_batches_signed_with_a_replaced_key_does_not_lengthen_the_pause() {
         let (relay, rekeyed, other) = (NodeId(2), NodeId(3), NodeId(4));
         let is_shut_out = [rekeyed, other].map(|origin| {
             let (mut requests, at) =

@@ -1,8 +1,10 @@
-//! Group commit across origins: small batches join the rounds of large ones.
+//! Group commit across origins (the nodes and clients that submit batches): small batches join the PBFT
+//! rounds of large ones.
 //!
-//! Each round of the protocol costs every replica messages and a synced write, however little it orders. Members that start a round for
-//! each tiny batch would therefore take most of the group's time from an origin with real load. While large batches arrive in quick
-//! succession, the primary holds the small batches of other origins for the next one.
+//! Each round of the protocol costs every replica messages and a synced write, however little it orders.
+//! Members that start a round for each tiny batch would therefore take most of the group's time from an
+//! origin with real load. While large batches arrive in quick succession, the primary holds the small batches
+//! of other origins for the next one.
 
 use super::schedule::NOBODY;
 use quorate_core::base::{Instant, NodeId};
@@ -21,7 +23,7 @@ struct Large {
     origin: NodeId,
     bytes: usize,
     at: Instant,
-    /// Until this time another one is expected.
+    /// Another large batch is expected until this time.
     next_by: Instant,
 }
 
@@ -47,7 +49,7 @@ impl Rounds {
         self.held_until.is_some()
     }
 
-    /// A batch has got a slot. No batch is held for longer than `hold_max` after it.
+    /// Records that a batch has got a slot. No batch is held for longer than `hold_max` after it.
     pub fn assigned(&mut self, now: Instant, origin: NodeId, bytes: usize, hold_max: Duration) {
         if LARGE_BYTES_MIN <= bytes {
             let follows = self.large.is_some_and(|last| now.since(last.at) <= hold_max);

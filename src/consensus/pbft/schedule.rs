@@ -1,9 +1,11 @@
-//! Whose batch the primary orders next.
+//! Decides which batch the PBFT primary orders next: round-robin over the origins, which are the members and
+//! clients that submit batches.
 //!
-//! A member, or a client, may ask for more than all others together: its batches are signed and sound, tiny, and without end. Each costs every
-//! replica a look at a signature. Ordered as they come, thousands of them would stand before the next batch of anybody else, and the view
-//! would be left for being slow. So whoever waits is served in turn, one batch each. And while somebody wants more than any correct origin
-//! does (`requests`), nobody gets another slot before its last one is executed: so few are under way that whoever asks for little hardly
+//! One origin may submit more than all others together, in an endless stream of tiny, validly signed batches.
+//! Each costs every replica a signature check. In order of arrival, thousands of them would precede anybody
+//! else's next batch, and the primary would be replaced for being slow. So the waiting origins get one slot
+//! each in rotation. While some origin has more batches than a correct one would (`requests`), no origin gets
+//! another slot before its last one is executed. So few slots are then in flight that a light user hardly
 //! waits.
 
 use super::rounds::Rounds;
@@ -12,47 +14,45 @@ use quorate_core::wire::Batch;
 use std::collections::VecDeque;
 use std::ops::Bound;
 
-/// Whose batches carry no commands: they lead to the boundary of an epoch, which waits for that.
+/// The origin of the empty values that fill the slots up to the end of an epoch.
 pub(super) const NOBODY: NodeId = NodeId(0);
 
-/// The batches of one origin that wait, in the order in which they came.
+/// One origin's waiting batches, in order of arrival.
 #[derive(Clone, Debug, Default)]
 struct Line {
     batches: VecDeque<Batch>,
-    /// The last slot that it got.
+    /// The last slot that this origin got.
     newest: Slot,
 }
 
-/// Who waits for a slot.
+/// The batches that wait for a slot.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Schedule {
     lines: SortedMap<NodeId, Line>,
     /// The node that was served last.
     last: NodeId,
-    /// How many wait, and the bytes of their bodies.
+    /// The number of waiting batches, and the total size of their bodies.
     len: usize,
     bytes: usize,
     pub rounds: Rounds,
 }
 
 impl Schedule {
-    /// Another primary leads. Who waited here asks again.
+    /// Drops all waiting batches when the primary changes. Their origins resend them.
     pub fn leave_view(&mut self) {
         *self = Schedule::default();
     }
-    /// Returns the node that was served last.
     pub fn last(&self) -> NodeId {
         self.last
     }
-    /// Returns the number of waiting batches.
     pub fn len(&self) -> usize {
         self.len
     }
-    /// How many of them are nobody's.
+    /// The number of waiting empty values.
     pub fn empty_values(&self) -> u64 {
         self.lines.get(&NOBODY).map_or(0, |line| line.batches.len() as u64)
     }
-    /// Bytes of their bodies.
+    /// The total size of the waiting bodies.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -64,7 +64,7 @@ impl Schedule {
     pub fn shrink(&mut self) {
         self.lines.values_mut().for_each(|line| line.batches.shrink_to_fit());
     }
-    /// Goes to the end of its origin's line.
+    /// Appends a batch to its origin's queue.
     pub fn push(&mut self, batch: Batch) {
         self.len += 1;
         self.bytes += batch.body.len();
@@ -75,7 +75,8 @@ impl Schedule {
         self.rounds.hold(now, self.lines.values().flat_map(|line| &line.batches)) || self.len == 0
     }
 
-    /// Who gets `slot`, the next one: somebody whose last one is at most `newest_max`. `None` there: nobody's commands.
+    /// Picks the batch for `slot`, from the next origin whose last slot is at most `newest_max`. With `None`,
+    /// only empty values qualify.
     pub fn next(&mut self, slot: Slot, newest_max: Option<Slot>) -> Option<Batch> {
         if self.len == 0 {
             return None;
@@ -104,7 +105,7 @@ mod tests {
 
     const GREEDY: u8 = 7;
 
-    /// So many batches of a node wait.
+    /// Adds `count` waiting batches of `node`.
     fn push(schedule: &mut Schedule, node: u8, count: u64) {
         for sequence in 1..=count {
             let origin = Origin { node: NodeId(node), lane: 0, boot: 1 };
@@ -113,7 +114,8 @@ mod tests {
         }
         schedule.check();
     }
-    /// Whose batches get the slots that follow `assigned`, if the last slot of each must be at most `newest_max`.
+    /// Returns the origins that get the slots after `assigned`, if each origin's last slot must be at most
+    /// `newest_max`.
     fn order(schedule: &mut Schedule, newest_max: u64, mut assigned: u64) -> Vec<u8> {
         let next = || {
             assigned += 1;
@@ -125,14 +127,14 @@ mod tests {
     }
 
     #[test]
-    fn who_wants_most_waits_longest() {
+    fn the_origin_with_the_most_batches_waits_longest() {
         let mut schedule = Schedule::default();
         [(GREEDY, 5), (2, 1), (9, 2)].into_iter().for_each(|(node, count)| push(&mut schedule, node, count));
         assert_eq!(order(&mut schedule, u64::MAX, 0), [2, 7, 9, 7, 9, 7, 7, 7]);
     }
 
     #[test]
-    fn each_can_be_held_to_one_slot_at_a_time() {
+    fn origins_can_be_limited_to_one_slot_at_a_time() {
         let mut schedule = Schedule::default();
         push(&mut schedule, GREEDY, 3);
         assert_eq!(order(&mut schedule, 0, 0), [7]);
@@ -144,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn where_the_log_is_full_only_an_epoch_goes_on() {
+    fn only_empty_values_get_slots_while_the_log_is_full() {
         let mut schedule = Schedule::default();
         push(&mut schedule, GREEDY, 1);
         schedule.push(Batch::default());

@@ -42,23 +42,23 @@ pub struct Sizes {
     pub snapshot_every: u64,
     /// Bytes of batches after which a snapshot is taken earlier.
     pub snapshot_bytes: u64,
-    /// Most proposals in one pre-prepare.
+    /// The maximum number of proposals in one pre-prepare.
     pub proposals_max: usize,
-    /// Most bytes of bodies in one message, which always has space for one body.
+    /// The maximum size of the bodies in one message. A single body may exceed it.
     pub message_bytes_max: usize,
-    /// Most batches of one node that are assigned and not executed.
+    /// The maximum number of one node's batches that are assigned but not executed.
     pub origin_batches_max: usize,
     /// Executed entries that stay in memory.
     pub cache_entries_max: usize,
 }
 
 impl Sizes {
-    /// The usual ones with twice the window, and half as many checkpoints.
+    /// The default sizes with twice the window, and half as many checkpoints.
     pub(crate) fn doubled() -> Sizes {
         let usual = Sizes::usual();
         Sizes { window: 2 * usual.window, checkpoint_every: 2 * usual.checkpoint_every, ..usual }
     }
-    /// Those of the default options.
+    /// The sizes of the default options.
     pub(crate) fn usual() -> Sizes {
         let options = Options::default();
         Sizes {

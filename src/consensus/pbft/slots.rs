@@ -1,29 +1,32 @@
-//! The window of slots under agreement: what is said of each in the present view, and what earlier views left behind.
+//! The window of PBFT slots (sequence numbers) under agreement. For each slot, it holds the votes of the
+//! current view, the known values, and the entries of P and Q that earlier views left.
 
 use super::by_slot::BySlot;
-use super::collect::Kept;
+use super::collect::CollectedVote;
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{Arrange, Body, Digest, Instant, NodeId, NodeSet, Slot, View};
 use quorate_core::wire::pbft::{Accepted, NULL, Phase, Prepared, Proposal, Vote};
 use smallvec::SmallVec;
 use std::hash::{Hash, Hasher};
 
-/// Most values that are kept of one slot, and most elements of its Q. Dropping the oldest of Q costs liveness in a run in which more
-/// values than this were accepted at one slot, never safety: condition A2 only ever wants more of it (TOCS 2002, 4.5), and the newest stays.
+/// The maximum number of values kept for one slot, and of its entries in Q. Dropping the oldest entry of Q
+/// can cost liveness if more values than this were accepted at one slot. It never costs safety: more entries
+/// only help condition A2 (TOCS 2002, 4.5), and the newest stays.
 pub const VALUES_MAX: usize = 8;
 
-/// A backup may hold so many times the bytes that a primary has under way, for it may be behind in executing them.
+/// A backup may hold this many times the bytes that a primary has in flight, because its execution may lag.
 pub const OPEN_OF_BACKUP: usize = 2;
 
-/// One, unless somebody lies or a view has ended: that one takes no memory of its own.
+/// A list that has one element unless a replica is faulty or a view has ended. The first element needs no
+/// allocation.
 type Few<T> = SmallVec<[T; 1]>;
 
-/// Who has said what about one slot in one phase. Only the first word of each counts.
+/// The votes for one slot in one phase. Only each node's first vote counts.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Tally {
     voters: NodeSet,
     votes: Few<(Digest, NodeSet)>,
-    /// Words that were counted twice: a canary's.
+    /// Votes that were counted twice. Only a canary (a deliberate bug, for tests) does that.
     repeated: usize,
 }
 
@@ -34,12 +37,11 @@ pub enum Counted {
     New,
     /// The same vote had already been counted.
     Again,
-    /// The node had said something else.
+    /// The node has already voted for another digest.
     Contradicts,
 }
 
 impl Tally {
-    /// Counts a vote.
     pub(crate) fn add(&mut self, node: NodeId, digest: Digest) -> Counted {
         if !self.voters.insert(node) {
             let same = self.votes.iter().any(|(d, nodes)| *d == digest && nodes.contains(node));
@@ -56,7 +58,7 @@ impl Tally {
         }
         Counted::New
     }
-    /// How many nodes say `digest`.
+    /// How many nodes have voted for `digest`.
     pub fn count(&self, digest: Digest) -> usize {
         if canary::on(Canary::MixedCertificate) {
             return self.voters.len();
@@ -64,16 +66,16 @@ impl Tally {
         let found = self.votes.iter().find(|(d, _)| *d == digest);
         found.map_or(0, |(_, nodes)| nodes.len()) + self.repeated
     }
-    /// The digest that at least `enough` nodes say.
+    /// The digest for which at least `enough` nodes have voted.
     pub fn agreed(&self, enough: usize) -> Option<Digest> {
         self.votes.iter().map(|(d, _)| *d).find(|d| enough <= self.count(*d))
     }
-    /// Who says something else, and what.
+    /// The nodes that voted for another digest, each with that digest.
     pub(crate) fn others(&self, digest: Digest) -> impl Iterator<Item = (NodeId, Digest)> {
         let others = self.votes.iter().filter(move |(other, _)| *other != digest);
         others.flat_map(|(other, nodes)| nodes.iter().map(|node| (node, *other)))
     }
-    /// See `Pbft::hash_state`: who says what, in whatever order they said it.
+    /// Hashes the votes independently of their order (see `Pbft::hash_state`).
     pub(crate) fn hash_state(&self, to: &mut impl Hasher) {
         let mut votes: Vec<(Digest, u64)> =
             self.votes.iter().map(|(digest, nodes)| (*digest, nodes.0)).collect();
@@ -89,73 +91,77 @@ impl Tally {
 /// The agreement state of one slot.
 #[derive(Clone, Debug, Default)]
 pub struct Place {
-    /// What the present view's primary assigned.
+    /// The digest that the current view's primary has assigned.
     pub assigned: Option<Digest>,
-    /// The own acceptance is written: the value (or that it is null) is stored with the view.
+    /// This replica has accepted the assignment and logged it, with the value and the view.
     pub accepted: bool,
-    /// A quorum's acceptance is written.
+    /// This replica has logged that a quorum accepted the assignment.
     pub prepared: bool,
-    /// It was decided because all had accepted it, which took no commits.
+    /// The slot was decided on the fast path: all replicas accepted it, so it needed no commits.
     pub by_all: bool,
-    /// The collector has passed on everybody's prepares: it asks for no commits.
+    /// The collector has forwarded every backup's prepare, and so asks for no commits.
     pub is_unanimous: bool,
-    /// When it was assigned here, for the suspicion of a primary that does not bring it to an end.
+    /// When this replica received the assignment. The primary is suspected if the slot stays undecided too
+    /// long.
     pub since: Instant,
-    /// Its assignment came in time, from a primary that had room for others too: whom it is given to, it is a turn of (`turns`).
+    /// The slot counts as its origin's turn in the fairness check (`fairness`): its assignment arrived before
+    /// the decision, while the primary had space for other origins too.
     pub is_turn: bool,
-    /// Prepares of the present view; the primary's pre-prepare counts as its own, unless it is `early`.
+    /// The prepares of the current view. The pre-prepare counts as the primary's prepare, unless it is
+    /// `early`.
     pub prepares: Tally,
-    /// Commits of the present view.
+    /// The commits of the current view.
     pub commits: Tally,
-    /// "It is decided", whatever the view.
+    /// The peers' claims that the slot is decided, in any view.
     pub decided: Tally,
-    /// What is decided here. Never changes.
+    /// The decided digest. It never changes once it is set.
     pub committed: Option<Digest>,
-    /// The commits that decided it were counted here: it was decided in this view or an earlier one, not in a later one of which others
-    /// tell.
+    /// This replica counted the deciding votes itself. So the slot was decided in this view or an earlier
+    /// one, not in a later view that peers have reported.
     pub counted: bool,
-    /// It is written that it is decided.
+    /// The decision has been logged.
     pub noted: bool,
-    /// Values that are known, with their origins' signatures where those are known.
+    /// The known values, each with its submitter's signature if that is known.
     pub values: Few<(Digest, Proposal)>,
-    /// Digests of values that are on the own disk.
+    /// The digests of the values that are in the local log.
     pub stored: Few<Digest>,
-    /// What prepared here last, and in which view: this slot's element of P.
+    /// The last prepared digest and its view: this slot's element of P.
     pub p: Option<(Digest, View)>,
-    /// What was accepted here, each with the last view: this slot's elements of Q.
+    /// The accepted digests, each with the last view that accepted it: this slot's elements of Q.
     pub q: Few<(Digest, View)>,
-    /// While primary: votes that were given to this replica to pass on, with their tags.
-    pub mac_votes: Vec<Kept>,
-    /// The primary's signed words that assigned it (`evidence`).
+    /// While primary: the votes that this replica must forward, with their MACs.
+    pub mac_votes: Vec<CollectedVote>,
+    /// The primary's signed assignment of this slot (`evidence`).
     pub said: Body,
-    /// Its batch was assigned in this view on the strength of its client's tags (`client_macs`).
+    /// In this view, the slot was assigned a batch that only its client's MACs authenticate (`client_macs`).
     pub mac_only: bool,
-    /// This replica has no reason yet to believe that batch.
+    /// This replica cannot authenticate that batch yet.
     pub doubted: bool,
-    /// Its state is known here, or comes back from the log: of its stored values only digest, origin and stamp are still in memory.
+    /// The bodies of the logged values have left memory, and only their digests, origins and timestamps
+    /// remain. The slot is executed, covered by a snapshot, or will be read back from the log.
     is_past: bool,
-    /// How long the body of the decided one is, if that has left memory.
+    /// The size of the decided value's body, if that has left memory.
     pub shed_bytes: usize,
 }
 
 impl Place {
-    /// The value with this digest, if it is known. Null is not asked for here.
+    /// The value with this digest, if it is known. The null value is never stored.
     pub(crate) fn value(&self, digest: Digest) -> Option<&Proposal> {
         self.values.iter().find(|(d, _)| *d == digest).map(|(_, proposal)| proposal)
     }
-    /// The same with its body: what is past is to be had elsewhere.
+    /// Like `value`, but only if the body is still in memory.
     pub(crate) fn whole_value(&self, digest: Digest) -> Option<&Proposal> {
         self.value(digest).filter(|_| !self.is_shed(digest))
     }
-    /// Whether the log alone has this value's body.
+    /// Whether this value's body is only in the log.
     pub(crate) fn is_shed(&self, digest: Digest) -> bool {
         self.is_past && self.stored.contains(&digest)
     }
-    /// Whether a value can be executed or accepted.
+    /// Whether the value is known, so that it can be accepted or executed.
     pub(crate) fn knows(&self, digest: Digest) -> bool {
         digest == NULL || self.value(digest).is_some()
     }
-    /// Keeps a value. `wanted` ones find room at the expense of others.
+    /// Stores a value. If the slot is full, a `wanted` value replaces one that is not needed.
     fn keep(&mut self, digest: Digest, proposal: Proposal, wanted: bool) {
         if let Some((_, known)) = self.values.iter_mut().find(|(d, _)| *d == digest) {
             if known.signature == Default::default() {
@@ -173,18 +179,20 @@ impl Place {
         }
         self.values.push((digest, proposal));
     }
-    /// Keeps a vote that is to be passed on: the first of each voter in each phase, which is the one that counts.
-    pub(crate) fn keep_mac_vote(&mut self, mac_votes: Kept) {
-        let is_same = |kept: &Kept| (kept.phase, kept.from) == (mac_votes.phase, mac_votes.from);
+    /// Stores a vote for forwarding. Only each voter's first vote in each phase is kept, because only that
+    /// one counts.
+    pub(crate) fn keep_mac_vote(&mut self, mac_votes: CollectedVote) {
+        let is_same = |kept: &CollectedVote| (kept.phase, kept.from) == (mac_votes.phase, mac_votes.from);
         if !self.mac_votes.iter().any(is_same) {
             self.mac_votes.push(mac_votes);
         }
     }
-    /// Bytes of the bodies that are here.
+    /// The total size of the bodies in memory.
     fn bytes(&self) -> usize {
         self.values.iter().map(|(_, proposal)| proposal.entry.body.len()).sum()
     }
-    /// What is stored need not be here any more, nor what was only shown beside the decided value.
+    /// Frees the bodies that are in the log. If the slot is decided, also drops the values that peers sent
+    /// but that were neither accepted nor decided.
     fn pass(&mut self) {
         self.is_past = true;
         while self.committed.is_some()
@@ -204,7 +212,8 @@ impl Place {
         let accepted = self.q.last().map(|(q, _)| *q);
         [self.assigned, self.committed, accepted, self.p.map(|(p, _)| p)].contains(&Some(digest))
     }
-    /// Whether a value was neither accepted here nor is known to be decided.
+    /// Whether a value was only sent by a peer: this replica has not accepted it, and does not know it to be
+    /// decided.
     fn is_shown(&self, digest: Digest) -> bool {
         !self.needs(digest) && self.q.iter().all(|(q, _)| *q != digest)
     }
@@ -212,7 +221,7 @@ impl Place {
         let shown = self.values.iter().filter(|(digest, _)| self.is_shown(*digest));
         shown.map(|(_, proposal)| proposal.entry.body.len()).sum()
     }
-    /// The value was accepted in `view`.
+    /// Records in Q that the value was accepted in `view`.
     pub(crate) fn accept(&mut self, digest: Digest, view: View) {
         self.q.retain(|(d, _)| *d != digest);
         self.q.push((digest, view));
@@ -228,13 +237,13 @@ impl Place {
             Phase::Commit => self.committed.is_some(),
         }
     }
-    /// Whose tags the slot waits for, if it does.
+    /// The client whose MAC-only batch keeps this slot from being prepared, if any.
     pub(crate) fn held_up_by(&self) -> Option<NodeId> {
         let waits = self.mac_only && !self.prepared && self.committed.is_none();
         let digest = self.assigned.filter(|_| waits)?;
         self.value(digest).map(|proposal| proposal.entry.origin.node)
     }
-    /// Another view begins: what was said in the last one counts no longer.
+    /// Discards the assignment and votes of the view that is being left.
     fn leave_view(&mut self) {
         (self.assigned, self.accepted, self.prepared) = (None, false, false);
         (self.by_all, self.mac_only, self.doubted) = (false, false, false);
@@ -246,38 +255,40 @@ impl Place {
     }
 }
 
-/// The places above the low water mark.
+/// The agreement state of all slots above the low watermark.
 #[derive(Clone, Debug)]
 pub(crate) struct Slots {
-    /// The low water mark (h): the newest checkpoint that is known to be certified, by a quorum here or by words of a correct replica in
-    /// the new-view that began the view. What was said at and below it is forgotten, and nothing else is. Rises.
+    /// The low watermark (h): the newest checkpoint known to be certified, by a quorum of votes or by a
+    /// correct replica's view-change in the new-view. Exactly the votes at and below it are forgotten. It
+    /// only increases.
     low: Slot,
-    /// The view agrees on slots above it: the low water mark, or a later checkpoint that the view began with.
+    /// The current view agrees on the slots above this one. It is the low watermark, or a later checkpoint
+    /// from which the view started.
     base: Slot,
     window: u64,
-    /// The last slot of this epoch, once that is known: nothing beyond it is agreed on here.
+    /// The last slot of this epoch, once that is known. No later slot is open.
     pub fence: Option<Slot>,
-    /// Invariant: above the executed slot or `low`, whichever is lower, and at most three windows of them above `base`: two for what others
-    /// call decided, one for a view that is about to begin above it.
+    /// Invariant: all slots are above the executed slot or `low`, whichever is lower. At most three windows
+    /// of them are above `base`: two for the decisions that peers report, and one for a view that is about to
+    /// start higher.
     places: BySlot<Place>,
-    /// Of the bodies of their values.
+    /// The total size of the bodies in `places`.
     bytes: usize,
 }
 
 impl Slots {
-    /// No place yet.
     pub fn new(low: Slot, window: u64) -> Slots {
         Slots { low, base: low, window, fence: None, places: BySlot::default(), bytes: 0 }
     }
-    /// The low water mark (h).
+    /// The low watermark (h).
     pub fn low(&self) -> Slot {
         self.low
     }
-    /// The high water mark (H).
+    /// The high watermark (H).
     pub fn high(&self) -> Slot {
         Slot(self.low.0 + self.window)
     }
-    /// What the view began above, or the low water mark if that is higher.
+    /// The checkpoint from which the view started, or the low watermark if that is higher.
     pub fn base(&self) -> Slot {
         self.base
     }
@@ -285,12 +296,12 @@ impl Slots {
     pub fn is_open(&self, slot: Slot) -> bool {
         canary::on(Canary::NoWaterMarks) || (self.low < slot && slot <= self.high() && self.is_before(slot))
     }
-    /// Whether this view agrees on it.
+    /// Whether the current view agrees on this slot.
     pub fn contains(&self, slot: Slot) -> bool {
         canary::on(Canary::NoWaterMarks) || (self.base < slot && self.is_open(slot))
     }
-    /// Other members, other quorums: who said what is decided is to say it again. What `f + 1` of the last epoch had to say, fewer may have
-    /// to in this one, and liars who have left must not be among them.
+    /// Discards the peers' claims of decisions when the epoch changes. The new epoch may need fewer claims
+    /// than the last one's `f + 1`, and those of removed Byzantine members must not count.
     pub fn clear_votes(&mut self) {
         self.places.iter_mut().for_each(|(_, place)| place.decided = Tally::default());
     }
@@ -298,15 +309,14 @@ impl Slots {
     pub fn is_before(&self, slot: Slot) -> bool {
         self.fence.is_none_or(|fence| slot <= fence)
     }
-    /// The place, if anything is known of it.
+    /// The slot's state, if anything is known about it.
     pub fn get(&self, slot: Slot) -> Option<&Place> {
         self.places.get(slot)
     }
-    /// Like `get`, but returns a mutable reference.
     pub fn get_mut(&mut self, slot: Slot) -> Option<&mut Place> {
         self.places.get_mut(slot)
     }
-    /// The place, made if need be. The caller has looked whether it may be there.
+    /// The slot's state, created if necessary. The caller must have checked that the slot is in range.
     pub fn at(&mut self, slot: Slot) -> &mut Place {
         self.places.at(slot)
     }
@@ -317,7 +327,8 @@ impl Slots {
         place.keep(vote.digest, proposal, wanted);
         self.bytes = self.bytes + place.bytes() - before;
     }
-    /// The state at this slot is known here. What its values were `ExecutedSlots` remembers for a while, and then the log.
+    /// Frees the logged bodies of a slot that is done. `ExecutedSlots` caches its value for a while, and
+    /// after that only the log has it.
     pub fn pass(&mut self, slot: Slot) {
         if let Some(place) = self.places.get_mut(slot) {
             let before = place.bytes();
@@ -325,7 +336,7 @@ impl Slots {
             self.bytes = self.bytes + place.bytes() - before;
         }
     }
-    /// The same of all slots up to this one.
+    /// Like `pass`, for all slots up to `upto`.
     pub fn pass_all(&mut self, upto: Slot) {
         self.places.iter_mut().take_while(|(slot, _)| *slot <= upto).for_each(|(_, place)| place.pass());
         self.bytes = self.sum(Place::bytes);
@@ -343,7 +354,7 @@ impl Slots {
             place.said = copy.clone();
         }
     }
-    /// Bytes of the bodies that are here.
+    /// The total size of the bodies in memory.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -359,55 +370,57 @@ impl Slots {
     pub fn count(&self) -> usize {
         self.places.len()
     }
-    /// Bytes of values above `executed` that are here because somebody showed them, and that nothing asks for yet.
+    /// The size of the values above `executed` that peers have sent, but that are neither accepted nor known
+    /// to be decided.
     pub fn shown_bytes(&self, executed: Slot) -> usize {
         self.above(executed).map(|(_, place)| place.shown_bytes()).sum()
     }
     fn sum(&self, of: fn(&Place) -> usize) -> usize {
         self.iter().map(|(_, place)| of(place)).sum()
     }
-    /// Raises the low water mark.
+    /// Raises the low watermark.
     pub fn raise(&mut self, low: Slot) {
         self.low = self.low.max(low);
         self.base = self.base.max(self.low);
     }
-    /// A view begins above a checkpoint.
+    /// Starts a view above `checkpoint`.
     pub fn begin(&mut self, checkpoint: Slot) {
         self.base = self.low.max(checkpoint);
     }
-    /// Drops what is executed and stable.
+    /// Drops the slots that are both executed and stable.
     pub fn collect(&mut self, executed: Slot) {
         self.forget(self.low.min(executed));
     }
-    /// Drops what nobody agrees on any more and is farther ahead than a window: whoever is behind by so much is given a state, or asks
-    /// again.
+    /// Drops the slots that the view no longer agrees on and that are more than a window ahead of execution.
+    /// A replica that far behind gets a snapshot, or asks for them again.
     pub fn drop_far(&mut self, executed: Slot) {
         let (near, low, high, base) = (Slot(executed.0 + self.window), self.low, self.high(), self.base);
         if near < base {
-            // What was said within the water marks a view-change still has to tell.
+            // Keep the slots within the watermarks, because a view-change must still report them.
             let stays = |slot: Slot| slot <= near || (low < slot && slot <= high) || base < slot;
             self.places.retain(stays);
             self.bytes = self.sum(Place::bytes);
         }
     }
-    /// Drops what lies at and below `slot`: mostly nothing, and that must cost nothing, for it is asked after every batch.
+    /// Drops the slots up to and including `slot`. It runs after every batch and usually drops nothing, so
+    /// that case must be cheap.
     pub fn forget(&mut self, slot: Slot) {
         while let Some(place) = self.places.pop_upto(slot) {
             self.bytes -= place.bytes();
         }
     }
-    /// Another view begins.
+    /// Discards the assignments and votes of the view that is being left.
     pub fn leave_view(&mut self) {
         self.places.iter_mut().for_each(|(_, place)| place.leave_view());
     }
-    /// P: what prepared above `stable` (TOCS 2002, 4.5).
+    /// P: the values prepared above `stable` (TOCS 2002, 4.5).
     pub fn prepared(&self, stable: Slot) -> Vec<Prepared> {
         let one = |(slot, place): (Slot, &Place)| {
             place.p.map(|(digest, view)| Prepared { vote: Vote { slot, digest }, view })
         };
         self.above(stable).filter(|(slot, _)| self.is_open(*slot)).filter_map(one).collect()
     }
-    /// Q: what was accepted above `stable`.
+    /// Q: the values accepted above `stable`.
     pub fn accepted(&self, stable: Slot) -> Vec<Accepted> {
         let mut all = Vec::new();
         for (slot, place) in self.above(stable).filter(|(slot, _)| self.is_open(*slot)) {
@@ -446,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_word_of_each_counts() {
+    fn only_the_first_vote_of_each_node_counts() {
         let mut tally = Tally::default();
         assert_eq!(tally.add(NodeId(1), digest(1)), Counted::New);
         assert_eq!(tally.add(NodeId(1), digest(1)), Counted::Again);
@@ -459,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn the_window_lies_between_its_marks_and_q_keeps_the_newest() {
+    fn the_window_lies_between_the_watermarks_and_q_keeps_the_newest_entries() {
         let mut slots = Slots::new(Slot(4), 8);
         assert!(!slots.contains(Slot(4)) && slots.contains(Slot(5)));
         assert!(slots.contains(Slot(12)) && !slots.contains(Slot(13)));
@@ -476,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_only_shown_goes_when_its_slot_is_executed() {
+    fn unaccepted_values_are_dropped_when_their_slot_is_executed() {
         let mut slots = Slots::new(Slot::ZERO, 8);
         for (slot, value) in [(1, 1), (1, 2), (2, 3)] {
             let mut proposal = Proposal::default();
@@ -491,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn a_view_that_begins_higher_makes_nobody_forget_what_lies_below() {
+    fn starting_a_view_at_a_later_checkpoint_keeps_the_slots_below_it() {
         let mut slots = Slots::new(Slot(4), 8);
         (5..=12).for_each(|slot| slots.at(Slot(slot)).accept(digest(1), View(0)));
         slots.begin(Slot(8));

@@ -1,5 +1,5 @@
-//! A replica without times and absolute tickets: what decides what it will do once any time-out may come at any moment. A model checker
-//! takes replicas with equal outlines for one.
+//! Hashes a PBFT replica's state for the model checker, which treats replicas with equal hashes as the same.
+//! Times and absolute log positions are left out, because the checker lets any timeout fire at any moment.
 
 use super::Pbft;
 use super::slots::Place;
@@ -7,9 +7,8 @@ use quorate_core::base::{Arrange, Slot};
 use std::hash::{Hash, Hasher};
 
 impl Pbft {
-    /// Feeds everything that the outline consists of, as long as no whole state travels and no
-    /// client vouches by tags. Settled replicas only: what a burst gathers is
-    /// not part of it.
+    /// Hashes everything that determines the replica's behaviour. Call it only between turns, when no output
+    /// is buffered. State transfers and client MACs are not supported.
     pub fn hash_state(&self, to: &mut impl Hasher) {
         let is_silent =
             self.pending_output.is_silent() && self.signing.is_done() && self.deferred.deadline().is_none();
@@ -20,7 +19,8 @@ impl Pbft {
         );
         (self.epochs.number, self.boundary()).hash(to);
         (self.view, self.active, self.executed, self.stamp, self.clock).hash(to);
-        (self.assigned, self.assigned_timestamp, self.draining.is_some(), self.unspoken.len()).hash(to);
+        (self.assigned, self.assigned_timestamp, self.draining.is_some(), self.undurable_votes.len())
+            .hash(to);
         self.schedule.iter().for_each(|batch| (batch.origin, batch.sequence, batch.min_pending).hash(to));
         self.past.from(Slot::ZERO).for_each(|(_, digest, _)| digest.hash(to));
         (self.slots.low(), self.slots.base(), self.slots.count(), self.bound).hash(to);
@@ -40,7 +40,7 @@ impl Pbft {
 }
 
 impl Place {
-    /// Also votes of a phase that has come to its end: whoever says something else later contradicts itself.
+    /// Includes the votes of finished phases, because a later, different vote is detected as a contradiction.
     fn hash_state(&self, to: &mut impl Hasher) {
         (self.assigned, self.accepted, self.prepared, self.by_all, self.committed, self.noted, self.p)
             .hash(to);

@@ -1,4 +1,4 @@
-//! What operators, hosts and metrics see of a replica.
+//! Accessors through which the node, operators and metrics see a PBFT replica's state.
 
 use super::requests::KEPT_NOW;
 use super::{NodeId, Options, Pbft, Proposal, Quorum, Slot, View};
@@ -13,8 +13,9 @@ impl Pbft {
     pub fn is_leader(&self) -> bool {
         self.is_primary() && self.draining.is_none()
     }
-    /// To whom batches go. While the own view is being changed, the primary of the view that others are in: this replica may be the
-    /// only one that lost patience. If that is this replica itself, somebody else must hear of the batches, to lose patience as well.
+    /// The replica to which batches should go. During a view change, it is the primary of the view that the
+    /// others are in, because this replica may be the only one that timed out. If that is this replica
+    /// itself, another is chosen, which must learn of the batches in order to time out too.
     pub fn leader(&self) -> Option<NodeId> {
         if !self.is_member() {
             return None;
@@ -28,19 +29,18 @@ impl Pbft {
             .into_iter()
             .find(|id| *id != self.me)
     }
-    /// The view entered, or being changed to.
+    /// The current view, or the target of the running view change.
     pub fn view(&self) -> View {
         self.view
     }
-    /// What the present view began with, if not with nothing.
+    /// The current view's new-view message. The first view of an epoch has none.
     pub fn new_view(&self) -> Option<&NewView> {
         self.new_view.as_deref()
     }
-    /// Whether it has begun.
+    /// Whether the current view has begun.
     pub fn is_active(&self) -> bool {
         self.active
     }
-    /// The newest executed slot.
     pub fn executed(&self) -> Slot {
         self.executed
     }
@@ -52,24 +52,25 @@ impl Pbft {
     pub fn low_watermark(&self) -> Slot {
         self.slots.low()
     }
-    /// The newest slot, while primary, once all who wait for one have theirs; else the newest executed.
+    /// While primary, the last slot once all waiting batches are assigned. Otherwise the newest executed
+    /// slot.
     pub(crate) fn last(&self) -> Slot {
         if self.is_primary() { Slot(self.newest().0 + self.schedule.len() as u64) } else { self.executed }
     }
-    /// What it is tuned by.
     pub fn options(&self) -> &Options {
         &self.options
     }
-    /// Returns the group's quorum sizes.
     pub fn quorum(&self) -> Quorum {
         self.quorum
     }
-    /// Slots of which something is in memory, batches that are waited for: what must stay bounded whatever others do.
+    /// Returns the number of slots in memory and of pending batches. Both must stay bounded whatever peers
+    /// do.
     pub fn held(&self) -> (usize, usize) {
         (self.slots.count() + self.ahead.len(), self.requests.len())
     }
-    /// Bytes of values in memory: executed ones, those above what the view began with, and the longest of these. The operator's amendments
-    /// are not counted: they always find room.
+    /// Returns the bytes of the executed values in memory, the bytes of the values assigned or scheduled
+    /// after the new-view, and the size of the largest of the latter. Reconfiguration requests are not
+    /// counted, because they are exempt from the limits.
     pub fn held_bytes(&self) -> (usize, usize, usize) {
         let open = self.slots.above(self.begun).flat_map(|(_, place)| &place.values);
         let open = open.map(|(_, Proposal { entry, .. })| (entry.origin, &entry.body));
@@ -78,20 +79,21 @@ impl Pbft {
         let (all, longest) = bytes.fold((0, 0), |(all, longest), one| (all + one, longest.max(one)));
         (self.past.bytes(), all, longest)
     }
-    /// Proof of misdeeds: whose, of what kind, and the bytes.
+    /// The proofs of faults, each with the faulty replica, the kind of proof, and its encoding.
     pub fn proofs(&self) -> impl Iterator<Item = (NodeId, &'static str, &Body)> {
         self.evidence.all()
     }
-    /// Whether a whole state is on its way here.
+    /// Whether this replica is downloading a snapshot.
     pub(crate) fn is_transferring(&self) -> bool {
         self.transfer.is_coming()
     }
-    /// Whether somebody else leads after `Input::Drain`, or nobody is left to.
+    /// Whether the handover after `Input::Drain` is over: another replica is primary, or none is left to take
+    /// over.
     pub fn is_drained(&self) -> bool {
         let is_led = (self.active && !self.is_primary()) || !self.is_member();
         self.draining.is_some() && (is_led || self.changing.is_deserted || self.members.len() == 1)
     }
-    /// What the own log has room for.
+    /// Tells the replica how much space its log has.
     pub fn set_log_space(&mut self, log_space: LogSpace) {
         self.log_space = log_space;
         if log_space == LogSpace::Enough {
@@ -103,7 +105,7 @@ impl Pbft {
     pub fn sign_batch(&self, batch: &mut Batch) {
         batch.signature = self.keys.sign(&signed_batch(self.group, batch));
     }
-    /// The few figures that every protocol has.
+    /// The status figures that all protocols report.
     pub fn standing(&self) -> ConsensusStatus {
         ConsensusStatus {
             leader: self.leader(),
@@ -115,7 +117,7 @@ impl Pbft {
             cause: Cause::ViewChange,
         }
     }
-    /// How far the others say they are.
+    /// The progress that each peer has reported.
     pub fn followers(&self) -> Vec<ReplicationStatus> {
         let one = |(id, status): (NodeId, super::peers::PeerStatus)| {
             let mode = if self.evidence.is_proven_faulty(id) {

@@ -1,116 +1,112 @@
-//! How long a view may take with anything: "it doubles its time-out" (TOCS 2002, 4.5.2), so that in the end it exceeds what the network
-//! and the machines need.
+//! PBFT's view-change timeout and its backoff. A replica "doubles its time-out" (TOCS 2002, 4.5.2), so that
+//! it eventually exceeds what the network and the machines need.
 //!
-//! A view that was left brought something if it executed values and lasted. One that executed a few and was left at once does not show that
-//! the time-out is long enough: on a machine that is short of time, such views would chase each other, and the changes themselves take
-//! what time there is. What was doubled is taken back by halves, each after a while in which the view did its work. And a view that was left
-//! only because its primary was slow doubles nothing (`performance`).
+//! A view counts as successful only if it executed values and lasted. A view that executed a few and was left
+//! at once does not show that the timeout is long enough. On an overloaded machine such views would follow
+//! each other endlessly, and the view changes would use up the remaining capacity. The timeout halves again
+//! each time that a view has worked for a while. A view that was left only because its primary was slow does
+//! not double it (`performance`).
 //!
-//! How long a change took shows how long messages take now, and the first thing that the new view does is to agree again on all that was
-//! under way. So it has as much longer. Else sixteen busy replicas, which had heard of a view up to 400 ms after its primary, left it before
-//! it had done anything, several times in a row.
+//! A new view gets extra time, as much as its view change took. That duration reflects the current message
+//! delay, and the view must first agree again on all open slots. Without it, sixteen busy replicas that
+//! learned of a view up to 400 ms after its primary left several views in a row before any had made progress.
 //!
-//! The timeout is capped at 8 s or eight times `group.request_timeout`, whichever is larger. It also doubles when `f + 1` consecutive views
-//! end for a slow primary, because one of those was correct. In an idle view it halves, down to its value at the last execution. Otherwise
-//! a Byzantine replica could force view changes in an idle cluster and make the next client wait for the maximum.
+//! The timeout is capped at 8 s or eight times `group.request_timeout`, whichever is larger. It also doubles
+//! when `f + 1` consecutive views end for a slow primary, because one of those was correct. In an idle view
+//! it halves, down to its value at the last execution. Otherwise a Byzantine replica could force view changes
+//! in an idle cluster and make the next client wait for the maximum.
 
 use quorate_core::base::Instant;
 use quorate_core::base::canary::{self, Canary};
 use std::time::Duration;
 
-/// A view lasts that takes so many times the patience.
+/// A view counts as lasting after this many timeouts.
 const LASTING: u32 = 8;
 
-/// The time-out of views.
+/// The view-change timeout, with its backoff.
 #[derive(Clone, Debug)]
 pub(crate) struct ViewTimeout {
-    /// Invariant: `usual <= span <= longest`.
+    /// The current timeout. Invariant: `usual <= span <= longest`.
     span: Duration,
     usual: Duration,
     longest: Duration,
-    /// What it was when a value was executed last.
+    /// The timeout when a value was last executed.
     proven: Duration,
     /// The view has worked since it began, or had nothing to do.
-    is_fruitful: bool,
-    /// When the view began, or when the patience was halved in it.
+    has_worked: bool,
+    /// When the view began, or when the timeout was last halved in it.
     since: Instant,
-    /// When the view before it was left, while the next one has not begun.
+    /// When the previous view was left, as long as the next has not begun.
     left: Option<Instant>,
-    /// How long the change to the present view took, `span` at most.
+    /// How long the change to the current view took, capped at `span`.
     change: Duration,
 }
 
 impl ViewTimeout {
-    /// The usual one, between which and the longest it stays.
+    /// Starts at `usual`, and stays between that and `longest`.
     pub fn new(now: Instant, usual: Duration, longest: Duration) -> ViewTimeout {
         let (left, change) = (None, Duration::ZERO);
-        ViewTimeout {
-            span: usual,
-            usual,
-            longest,
-            proven: usual,
-            is_fruitful: true,
-            since: now,
-            left,
-            change,
-        }
+        ViewTimeout { span: usual, usual, longest, proven: usual, has_worked: true, since: now, left, change }
     }
-    /// Replaces the usual timeout, which must not exceed the longest. What was doubled stays until it is taken back.
+    /// Replaces the usual timeout, which must not exceed the longest. A timeout that has backed off stays
+    /// until it is halved again.
     pub fn set_usual(&mut self, usual: Duration) {
         let adjusted = |span: Duration| if span == self.usual { usual } else { span.max(usual) };
         (self.span, self.proven, self.usual) = (adjusted(self.span), adjusted(self.proven), usual);
     }
-    /// Returns the current view-change timeout.
     pub fn span(&self) -> Duration {
         self.span
     }
-    /// Until when what has waited since `at` may wait in a view that began at `entered`: each view has its own chance.
+    /// The deadline for a request that has waited since `at`, in a view that began at `entered`. Each view
+    /// gets a full timeout.
     pub fn ends(&self, at: Instant, entered: Instant) -> Instant {
         at.max(entered.after(self.change)).after(self.span)
     }
-    /// A view begins.
+    /// Records that a view begins.
     pub fn begin(&mut self, now: Instant) {
         self.change = self.left.take().map_or(Duration::ZERO, |left| now.since(left).min(self.span));
         self.since = now;
     }
-    /// The first view of an epoch has nothing to be impatient about yet.
+    /// Resets the backoff for the first view of an epoch.
     pub fn renew(&mut self, now: Instant) {
         *self = ViewTimeout::new(now, self.usual, self.longest);
     }
-    /// The view does its work.
+    /// Records that the view has made progress.
     pub fn succeed(&mut self, now: Instant) {
         self.shorten(now, self.usual);
         self.proven = self.span;
     }
-    /// The view lasts, and nobody waits for anything. What was doubled since a value was executed last is taken back: else a liar that has
-    /// an idle group change its views could make the next client wait for the longest time-out.
+    /// Records that the view is idle. Undoes the backoff since the last execution. Otherwise a Byzantine
+    /// replica that forces view changes in an idle group could make the next client wait for the longest
+    /// timeout.
     pub fn rest(&mut self, now: Instant) {
         self.shorten(now, self.proven);
     }
     fn shorten(&mut self, now: Instant, least: Duration) {
-        self.is_fruitful = true;
+        self.has_worked = true;
         while least < self.span && self.has_lasted(now) {
             self.since = self.since.after(LASTING * self.span);
             self.span = least.max(self.span / 2);
         }
     }
-    /// The view, begun or not, is left for another.
+    /// Records that the view is left, whether or not it had begun. Doubles the timeout unless the view worked
+    /// and lasted.
     pub fn fail(&mut self, now: Instant) {
-        match self.is_fruitful && self.has_lasted(now) {
+        match self.has_worked && self.has_lasted(now) {
             true => self.end(now),
             false => self.lengthen(now),
         }
     }
-    /// The view is left, and its time-out was too short.
+    /// Records that the view is left, and doubles the timeout.
     pub fn lengthen(&mut self, now: Instant) {
         if !canary::on(Canary::PatienceNeverGrows) {
             self.span = self.longest.min(2 * self.span);
         }
         self.end(now);
     }
-    /// The view is left, and its time-out was long enough.
+    /// Records that the view is left, and keeps the timeout.
     pub fn end(&mut self, now: Instant) {
-        (self.is_fruitful, self.left) = (false, Some(now));
+        (self.has_worked, self.left) = (false, Some(now));
     }
     fn has_lasted(&self, now: Instant) -> bool {
         LASTING * self.span <= now.since(self.since)
@@ -131,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_view_has_as_much_longer_as_the_change_to_it_took_but_at_most_twice_as_long() {
+    fn a_view_gets_the_duration_of_its_view_change_as_extra_time_up_to_one_timeout() {
         let mut timeout = timeout();
         assert_eq!(timeout.ends(at(0), at(0)), at(400));
         timeout.fail(at(10_000));
@@ -147,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn views_that_execute_something_and_are_left_at_once_lengthen_it_too() {
+    fn short_views_double_the_timeout_even_if_they_execute_values() {
         let mut timeout = timeout();
         for view in 1..=6 {
             timeout.succeed(at(view * 1000));
@@ -158,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_view_that_has_worked_for_long_lengthens_nothing() {
+    fn a_long_successful_view_does_not_double_the_timeout() {
         let mut timeout = timeout();
         timeout.succeed(at(3_200));
         timeout.fail(at(3_200));
@@ -168,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_view_takes_back_what_no_value_has_proven() {
+    fn an_idle_view_undoes_the_backoff_since_the_last_execution() {
         let mut timeout = timeout();
         timeout.fail(at(0));
         timeout.begin(at(0));
@@ -185,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn it_comes_back_by_halves_while_a_view_works() {
+    fn the_timeout_halves_repeatedly_while_a_view_works() {
         let mut timeout = timeout();
         (0..2).for_each(|_| timeout.fail(at(1_000)));
         timeout.begin(at(1_000));

@@ -1,9 +1,11 @@
-//! A replica that is too far behind for single values gets a state from any other, and believes it by its digest, which `f + 1` have
-//! signed: the source may lie, and another is asked then (TOCS 2002, 6.2).
+//! State transfer in PBFT. A replica that is too far behind for single values downloads a snapshot from any
+//! peer, and verifies it against a digest that `f + 1` replicas have signed. If the source sends wrong data,
+//! another is asked (TOCS 2002, 6.2).
 //!
-//! `bft::Download` runs the transfer. This module says which states are certified, and takes on the one that was installed.
+//! `bft::Download` runs the transfer. This module decides which snapshots are certified, and continues from
+//! the one that was installed.
 
-use super::{Pbft, Spoken};
+use super::{OwnVote, Pbft};
 use crate::bft::pipeline::REQUESTS_MAX;
 use crate::bft::{Chunk, ChunkRequest, Download, Offer, TransferMessages, Uploads, sort_offers};
 use crate::{Fetched, Outbox, Target};
@@ -11,7 +13,7 @@ use quorate_core::base::{Instant, JobId, NodeId, Slot, Stamp, Term};
 use quorate_core::wire::hop::SnapshotMeta;
 use quorate_core::wire::pbft::{Message, Vote};
 
-/// Transfers under way.
+/// The running snapshot download and uploads.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Transfer {
     pub download: Download<Message>,
@@ -19,7 +21,7 @@ pub(super) struct Transfer {
 }
 
 impl Transfer {
-    /// Whether a state is on its way here.
+    /// Whether a snapshot is being downloaded.
     pub fn is_coming(&self) -> bool {
         self.download.target().is_some()
     }
@@ -35,9 +37,10 @@ impl TransferMessages for Message {
 }
 
 impl Pbft {
-    /// States above the executed slot that `f + 1` have signed, a correct one among them, and who can be asked for them: the newest first.
+    /// The snapshots above the executed slot that `f + 1` replicas, and so a correct one, have signed, with
+    /// their possible sources. Newest first.
     fn certified(&self) -> Vec<Offer> {
-        let said: Vec<(Vote, NodeId)> = self.checkpoints.said_above(self.executed).collect();
+        let said: Vec<(Vote, NodeId)> = self.checkpoints.votes_above(self.executed).collect();
         let votes_for = |vote: &Vote| said.iter().filter(|(other, _)| other == vote).count();
         let offer = |(state, source)| Offer { state, term: Term::ZERO, source };
         let mut certified: Vec<Offer> = said
@@ -46,7 +49,7 @@ impl Pbft {
             .copied()
             .map(offer)
             .collect();
-        // The charter of the epoch certifies the state that it begins above, whoever has it.
+        // The epoch certificate covers the state from which the epoch starts, so any peer may serve it.
         let base = self.epochs.base;
         if self.executed < base.slot {
             certified.extend(self.others().map(|node| offer((base, node))));
@@ -55,7 +58,7 @@ impl Pbft {
         certified
     }
 
-    /// Begins a transfer when values alone do not help, and goes on with one that stands still.
+    /// Starts a download if fetching values brings no progress, or retries a stalled download.
     pub(super) fn consider_transfer(&mut self, now: Instant, out: &mut Outbox) {
         let timeout = 4 * self.options.status_every;
         match self.transfer.download.target() {
@@ -75,7 +78,8 @@ impl Pbft {
         }
     }
 
-    /// The source lies, or its disk does: another is asked.
+    /// Switches to another source after a snapshot failed verification, because its source is Byzantine or
+    /// has a faulty disk.
     pub(super) fn poisoned(&mut self, now: Instant, slot: Slot, out: &mut Outbox) {
         let offers = self.certified();
         self.transfer.download.poisoned(now, slot, &offers, out);
@@ -102,9 +106,12 @@ impl Pbft {
         }
     }
 
-    /// The certified state is this replica's. Stable it is only if a quorum has been there, as a correct replica says or a charter: were a
-    /// state stable here that `f + 1` have come to, the next view-changes of these would perhaps not do to begin above it, and this
-    /// replica's would no more allow an earlier start. Else its own word is one more towards a quorum.
+    /// Continues from a snapshot that the store has installed.
+    ///
+    /// Its checkpoint is stable only if a quorum has reached it, as shown by a correct replica's status or an
+    /// epoch certificate. Otherwise this replica just votes for it. If only `f + 1` replicas have reached it,
+    /// their view-changes may not suffice to start a view there. Treating it as stable would make this
+    /// replica's view-change rule out an earlier start too.
     pub(super) fn installed(
         &mut self,
         now: Instant,
@@ -113,7 +120,7 @@ impl Pbft {
         out: &mut Outbox,
     ) {
         self.delivery.applied(slot);
-        // Another one may have been asked for since.
+        // Another snapshot may have been requested in the meantime.
         let coming = self.transfer.download.target();
         let certified = self.certified().into_iter().map(|offer| offer.state);
         let vote = coming.into_iter().chain(certified).find(|vote| vote.slot == slot);
@@ -126,7 +133,7 @@ impl Pbft {
         self.slots.pass_all(slot);
         self.requests.clear_pending();
         self.requests.pass(slot);
-        // This replica may have missed the slot at which a position changed its holder.
+        // This replica may have missed the slot at which another node took over a node position.
         let members = quorate_core::wire::members::Members::decode(meta.members.bytes()).unwrap_or_default();
         for id in members.now().iter().flat_map(|(_, now)| &now.wide_ids) {
             self.requests.forget_executed(id.position());
@@ -145,10 +152,10 @@ impl Pbft {
                 self.stabilize(vote, out);
             }
         } else {
-            self.unspoken.push_back((ticket, Spoken::Checkpoint { vote }));
-            self.say_checkpoint(Target::Others, vote, out);
+            self.undurable_votes.push_back((ticket, OwnVote::Checkpoint { vote }));
+            self.send_checkpoint(Target::Others, vote, out);
         }
         self.slots.collect(self.executed);
-        self.say_status(now, out);
+        self.send_status(now, out);
     }
 }

@@ -1,29 +1,32 @@
-//! View changes: a primary that does not do its work is replaced, and what may have been decided is carried over (TOCS 2002, 4.5).
+//! PBFT view changes: replace a primary that makes no progress, and carry over every value that may have been
+//! decided (TOCS 2002, 4.5).
 //!
-//! A backup whose timer expires complains but stays in the view. It leaves once `f + 1` replicas, itself included, have complained or left.
-//! In the paper, each replica leaves on its own timeout. But a replica that leaves alone, say after a local pause, cannot vote until the
-//! others change view. Meanwhile the cluster tolerates one fault fewer, and that replica's clients are served more slowly. Staying costs
-//! nothing, because no view can start before `f + 1` replicas have left. When the primary leaves, all backups follow. So it waits for a
-//! second timeout before it gives up on its own assignments.
+//! A backup whose timer expires complains but stays in the view. It leaves once `f + 1` replicas, itself
+//! included, have complained or left. In the paper, each replica leaves on its own timeout. But a replica
+//! that leaves alone, say after a local pause, cannot vote until the others change view. Meanwhile the
+//! cluster tolerates one fault fewer, and that replica's clients are served more slowly. Staying costs
+//! nothing, because no view can start before `f + 1` replicas have left. When the primary leaves, all backups
+//! follow. So it waits for a second timeout before it gives up on its own assignments.
 //!
-//! A replica can still end up alone in the next view, for example if a new-view reaches it too late. It must not go back, because its
-//! view-change would hide its later votes. So the primary hands over for it, once the view has lasted `REJOIN_AFTER`.
+//! A replica can still end up alone in the next view, for example if a new-view reaches it too late. It must
+//! not go back, because its view-change would hide its later votes. So the primary hands over for it, once
+//! the view has lasted `REJOIN_AFTER`.
 //!
-//! An invalid new-view proves its signer faulty, but only replicas that were waiting for that view move to the next one. Otherwise a
-//! Byzantine primary could strand a replica alone in a distant view.
+//! An invalid new-view proves its signer faulty, but only replicas that were waiting for that view move to
+//! the next one. Otherwise a Byzantine primary could strand a replica alone in a distant view.
 //!
-//! A primary that shuts down gracefully sends a view-change. Every replica that receives it forwards it and leaves the view too, so no
-//! timeout is needed. The old primary exits when it sees a new one.
+//! A primary that shuts down gracefully sends a view-change. Every replica that receives it forwards it and
+//! leaves the view too, so no timeout is needed. The old primary exits when it sees a new one.
 //!
-//! A primary with a full disk steps down at most once per maximum timeout, or views would change forever when all disks are full. A replica
-//! with a full disk drops all messages that carry values, and answers its own clients with `-OVERLOADED`. Once it has space, it catches up
-//! as usual.
+//! A primary with a full disk steps down at most once per maximum timeout, or views would change forever when
+//! all disks are full. A replica with a full disk drops all messages that carry values, and answers its own
+//! clients with `-OVERLOADED`. Once it has space, it catches up as usual.
 
 use super::early_pre_prepare::Early;
 use super::evidence::ProofKind;
 use super::new_view::{self, Choice, choose, is_certified};
 use super::options::{change_bytes_max, checkpoints_max};
-use super::peers::Long;
+use super::peers::LargeMessage;
 use super::performance::Blame;
 use super::slots::VALUES_MAX;
 use super::timeouts::ViewTimeout;
@@ -36,41 +39,42 @@ use std::cmp::Reverse;
 use std::hash::{Hash, Hasher};
 use std::time::Duration;
 
-/// A younger view does not end for a single replica, so a Byzantine one can cause a view change only this often.
+/// The minimum age of a view before it ends for a single stranded replica. A Byzantine replica can cause a
+/// view change only this often.
 const REJOIN_AFTER: Duration = Duration::from_secs(30);
 
-/// The change of views, as far as it has come.
+/// The state of the view change.
 #[derive(Clone, Debug)]
-pub(super) struct Changing {
-    /// The newest view-change of each, the own one among them, for views not yet begun.
+pub(super) struct ViewChangeState {
+    /// The newest view-change of each replica, including this one, for views that have not begun.
     changes: SortedMap<NodeId, Change>,
-    /// Running while a quorum wants the view and it has not begun.
+    /// The view-change timer. It runs while a quorum has asked for the view and the view has not begun.
     pub deadline: Option<Instant>,
-    /// Till then the primary of a view that could begin waits for view-changes that let it begin lower.
-    pub hopes_until: Option<Instant>,
-    /// This replica is going down, and no quorum has come to its view in time.
+    /// Until then, a new primary that could already begin waits for more view-changes, which may allow an
+    /// older starting checkpoint.
+    pub grace_until: Option<Instant>,
+    /// This replica is shutting down, and no quorum has joined its view change in time.
     pub is_deserted: bool,
-    /// Values that the own view waits for; rising.
+    /// The values that this replica needs before it can begin its view as primary, in ascending order.
     missing: Vec<Vote>,
-    /// How long requests and new views are waited for now.
+    /// The current timeout for requests and new views.
     pub timeout: ViewTimeout,
-    /// When the present view began here.
+    /// When the current view began on this replica.
     pub entered: Instant,
-    /// Views that this replica has asked for since its start.
+    /// How many views this replica has asked for since its start.
     pub count: u64,
     /// See `ProtocolExt::take_failed_primaries`.
     pub failed: quorate_core::base::NodeSet,
 }
 
-impl Changing {
-    /// No change under way.
-    pub fn new(now: Instant, options: &Options) -> Changing {
+impl ViewChangeState {
+    pub fn new(now: Instant, options: &Options) -> ViewChangeState {
         let timeout = ViewTimeout::new(now, options.request_timeout, options.request_timeout_max);
         let (changes, missing) = (SortedMap::new(), Vec::new());
-        Changing {
+        ViewChangeState {
             changes,
             deadline: None,
-            hopes_until: None,
+            grace_until: None,
             missing,
             timeout,
             entered: now,
@@ -79,22 +83,23 @@ impl Changing {
             is_deserted: false,
         }
     }
-    /// An epoch begins with its first view.
+    /// Resets the timers for the first view of an epoch.
     pub fn begin_epoch(&mut self, now: Instant) {
-        (self.entered, self.deadline, self.hopes_until) = (now, None, None);
+        (self.entered, self.deadline, self.grace_until) = (now, None, None);
         self.timeout.renew(now);
     }
-    /// A view-change known from before a restart.
+    /// Restores this replica's view-change after a restart.
     pub fn restore(&mut self, own: Change) {
         self.changes.insert(own.node, own);
     }
-    /// The own view-change, while one is under way.
+    /// This replica's view-change, while a view change is running.
     pub fn own(&self, me: NodeId) -> Option<&Change> {
         self.changes.get(&me)
     }
-    /// Whether a quorum wants the view, and whether its primary may hope for more.
+    /// Whether the view-change timer is running, and whether the new primary may still wait for more
+    /// view-changes.
     pub fn waits(&self) -> (bool, bool) {
-        (self.deadline.is_some(), self.hopes_until.is_some())
+        (self.deadline.is_some(), self.grace_until.is_some())
     }
     /// Hashes this part of the abstract state that the model checker compares (`Pbft::hash_state`).
     pub fn hash_state(&self, to: &mut impl Hasher) {
@@ -103,7 +108,7 @@ impl Changing {
     /// Panics when an invariant does not hold.
     pub fn check(&self, view: View, active: bool) {
         assert!(self.changes.values().all(|change| view < change.view || (view == change.view && !active)));
-        assert!((self.deadline.is_none() && self.hopes_until.is_none()) || !active);
+        assert!((self.deadline.is_none() && self.grace_until.is_none()) || !active);
     }
 }
 
@@ -111,11 +116,12 @@ impl Pbft {
     /// "It stops accepting messages (other than checkpoint, view-change, and new-view messages) and multicasts a view-change."
     pub(super) fn leave(&mut self, now: Instant, to: View, out: &mut Outbox) {
         assert!(self.view < to);
-        let to = self.fit_view(to);
+        let to = self.first_usable_view(to);
         let is_in_time = !self.is_late && self.changing.deadline.is_none_or(|at| now < at);
         match self.pace.leave_view(self.quorum.f()) {
             _ if self.has_primary_flooded() && is_in_time => self.changing.timeout.end(now),
-            // A longer time-out would only give the next slow primary more time. But if it has run out as well, it may be too short.
+            // A longer timeout would only give the next slow primary more time. But if the timeout has also
+            // expired, it may be too short.
             Some(Blame::Primary) if !self.is_late => self.changing.timeout.end(now),
             Some(Blame::Timeout) => self.changing.timeout.lengthen(now),
             _ => self.changing.timeout.fail(now),
@@ -124,14 +130,15 @@ impl Pbft {
         let primary = self.primary();
         let has_resigned = self.changing.changes.get(&primary).is_some_and(|change| self.view < change.view);
         self.changing.failed.extend((primary != self.me && !has_resigned).then_some(primary));
-        (self.changing.deadline, self.changing.hopes_until) = (None, None);
+        (self.changing.deadline, self.changing.grace_until) = (None, None);
         self.quit_view(now, to);
         let (prepared, accepted) = match canary::on(Canary::OmitPrepared) {
             true => (Vec::new(), Vec::new()),
             false => (self.slots.prepared(self.slots.low()), self.slots.accepted(self.slots.low())),
         };
-        // Who comes from far behind has more, for it hears late that they are stable. No view begins above the oldest of those, but the low water
-        // mark is what a restart in this view begins with.
+        // A replica that is catching up may have too many checkpoints, because it learns late that they are
+        // stable. Drop the oldest, from which no view will start. Keep the one at the low watermark, because
+        // a restart in this view begins there.
         let Options { window, checkpoint_every, .. } = self.options;
         let mut checkpoints = self.checkpoints.all();
         let most = checkpoints_max(window, checkpoint_every);
@@ -148,21 +155,22 @@ impl Pbft {
             signature: Default::default(),
             cosignature: Default::default(),
         };
-        // Fewer cost at most liveness, for condition A2 only ever wants more; what each slot accepted last is never left out.
+        // Omitting entries of Q costs at most liveness, because more entries only help condition A2. Each
+        // slot's last accepted value is never omitted.
         change.shorten(change_bytes_max(window, checkpoint_every));
         (change.signature, change.cosignature) = self.keys.sign_both(&change.signed(self.group));
         self.note(Note::View { view: to, active: false, proof: change.body() }, out);
-        self.say(Target::Others, Message::ViewChange(change.clone()), out);
+        self.send_logged(Target::Others, Message::ViewChange(change.clone()), out);
         for node in self.members.iter().filter(|node| **node != self.me) {
-            self.peers.tell(now, *node, Long::Change);
+            self.peers.tell(now, *node, LargeMessage::Change);
         }
         self.changing.changes.insert(self.me, change);
         self.gather(now, out);
     }
 
-    /// Whatever belongs to the present view ends with it.
+    /// Discards all state of the current view, and moves to `to` without beginning it.
     pub(super) fn quit_view(&mut self, now: Instant, to: View) {
-        self.leave_doubts(now);
+        self.clear_doubts(now);
         if self.active {
             self.floods.former = (self.primary(), now);
         }
@@ -189,7 +197,8 @@ impl Pbft {
         if change.view.epoch() != self.epochs.number {
             return;
         }
-        // It is said again and again, and anybody may replay it: its signature is checked only if it is news.
+        // View-changes are resent often, and anybody can replay them. So only a new one has its signature
+        // checked.
         let (node, known) = (change.node, self.changing.changes.get(&change.node));
         let is_over = change.view < self.view || (change.view == self.view && self.active);
         if node == self.me
@@ -217,9 +226,9 @@ impl Pbft {
         self.gather(now, out);
     }
 
-    /// A primary that goes down in order leaves its view at once, and the others with it; so does one that may have forgotten what it has
-    /// assigned. One that has no room for values does not again before the longest time-out has passed: where no disk has room, views would
-    /// only chase each other.
+    /// Steps down as primary on a graceful shutdown, after a restart that may have lost assignments, or when
+    /// the log is short of space. The backups follow at once. Lack of space causes this at most once per
+    /// maximum timeout, or views would change endlessly when all disks are full.
     pub(super) fn resign(&mut self, now: Instant, out: &mut Outbox) {
         let pause = self.options.request_timeout_max;
         let passes_on =
@@ -231,20 +240,21 @@ impl Pbft {
         }
     }
 
-    /// Who goes down waits for the next view only if a quorum has come to it in time: all may be going down.
-    pub(super) fn look_for_heir(&mut self, now: Instant) {
+    /// During a shutdown, stops waiting for the next view if no quorum has joined it in time. All replicas
+    /// may be shutting down.
+    pub(super) fn check_drain_timeout(&mut self, now: Instant) {
         let has_waited = self.draining.is_some_and(|since| self.options.request_timeout <= now.since(since));
         self.changing.is_deserted = has_waited && !self.active && self.changing.deadline.is_none();
     }
 
-    /// Who leads when this view is left.
+    /// The primary of the next view that is not skipped.
     pub(crate) fn heir(&self) -> NodeId {
-        self.primary_of(self.fit_view(self.view.next()))
+        self.primary_of(self.first_usable_view(self.view.next()))
     }
 
-    /// An operator wishes that another replica leads. Whose turn it is is a matter of the view, so it can only be the next one's, if that is
-    /// there. Not again before the longest time-out has passed: every node holds the token that asks for it, and a liar could have all others
-    /// hand over for ever.
+    /// Steps down at an operator's request. The view number determines the primary, so only the next view's
+    /// primary can take over, and it must be alive. This happens at most once per maximum timeout: every node
+    /// has the token for such requests, so a Byzantine node could otherwise cause endless handovers.
     pub(super) fn hand_over(&mut self, now: Instant, to: Option<NodeId>, out: &mut Outbox) {
         let pause = self.options.request_timeout_max;
         if self.handed_over_at.is_some_and(|at| now.since(at) < pause) {
@@ -263,8 +273,8 @@ impl Pbft {
         if !self.is_primary() || now.since(self.changing.entered) < REJOIN_AFTER {
             return;
         }
-        let next = self.fit_view(self.view.next());
-        // One that lags could not vote in that view either.
+        let next = self.first_usable_view(self.view.next());
+        // A lagging replica could not vote in that view either.
         let is_awaited = self.peers.statuses().any(|(node, status)| {
             status.view == next
                 && !status.active
@@ -277,10 +287,11 @@ impl Pbft {
         }
     }
 
-    /// The primary itself has left its view: nobody orders anything there any more, and no time-out need show it. A liar gains nothing by
-    /// it, for it could as well order nothing. What it has signed goes on to all, so that it cannot part one backup from the others.
+    /// Leaves the view at once because its primary has left. A Byzantine primary gains nothing by this,
+    /// because it could simply stop ordering. Its view-change is forwarded to all, so that it cannot separate
+    /// one backup from the others.
     fn follow_primary(&mut self, now: Instant, change: Change, out: &mut Outbox) {
-        self.say(Target::Others, Message::ViewChange(change), out);
+        self.send_logged(Target::Others, Message::ViewChange(change), out);
         self.leave(now, self.view.next(), out);
     }
 
@@ -294,13 +305,14 @@ impl Pbft {
         }
     }
 
-    /// A quorum wants the view: its primary begins it if it can, the others wait for it.
+    /// Once a quorum has asked for the view, starts the timer. The view's primary begins it if it can.
     fn gather(&mut self, now: Instant, out: &mut Outbox) {
         if self.active {
             return;
         }
-        // "It starts its timer when it has received 2f+1 view-change messages": so nobody runs ahead of the others. Whoever has gone on to
-        // a later view has left this one too, and says so no more: with its old message lost, the others would wait for it for ever.
+        // "It starts its timer when it has received 2f+1 view-change messages", so that no replica runs ahead
+        // of the others. View-changes for later views count too. Their senders no longer resend the older
+        // message, so if that was lost, the others would wait for ever.
         let count = self.changing.changes.values().filter(|change| self.view <= change.view).count();
         if count < self.quorum.strong() {
             return;
@@ -308,19 +320,19 @@ impl Pbft {
         if self.changing.deadline.is_none() {
             let timeout = self.changing.timeout.span();
             self.changing.deadline = Some(now.after(timeout));
-            self.changing.hopes_until = Some(now.after(timeout / 2));
+            self.changing.grace_until = Some(now.after(timeout / 2));
         }
         self.try_begin(now, None, out);
     }
 
-    /// Begins the own view if the view-changes at hand decide it, and if every value is at hand (A3); else asks for them, whom the caller
-    /// thinks best.
+    /// As the new primary, begins the view if the view-changes determine its start and all chosen values are
+    /// available (A3). Otherwise requests the missing values, from `ask` if given.
     pub(super) fn try_begin(&mut self, now: Instant, ask: Option<NodeId>, out: &mut Outbox) {
         if self.active || self.primary() != self.me || self.changing.own(self.me).is_none() {
             return;
         }
         let Some((changes, choice)) = self.beginning() else { return };
-        if self.hopes_for_more(&changes, &choice) {
+        if self.awaits_more_changes(&changes, &choice) {
             return;
         }
         let missing: Vec<Vote> = self.missing(&choice);
@@ -340,13 +352,14 @@ impl Pbft {
         let new_view = SharedView::from(new_view);
         self.note(Note::View { view: self.view, active: true, proof: new_view.body().clone() }, out);
         self.begin(now, new_view.clone(), choice, out);
-        // It stands for the own prepare of what the view begins with, so it waits for those records too.
-        self.say(Target::Others, Message::NewView(new_view), out);
-        self.say_status(now, out);
+        // The new-view counts as the primary's prepare for the chosen values, so it waits for their records
+        // too.
+        self.send_logged(Target::Others, Message::NewView(new_view), out);
+        self.send_status(now, out);
         self.order_pending();
     }
 
-    /// The primary orders what it has heard of, as far as there is room.
+    /// As primary, orders the pending batches as far as space allows.
     pub(super) fn order_pending(&mut self) {
         let mut full = SortedSet::new();
         if !self.is_primary() {
@@ -355,7 +368,7 @@ impl Pbft {
         let batches_max = self.options.origin_batches_max;
         for batch in self.requests.unassigned(batches_max, self.schedule.last()) {
             let origin = batch.origin;
-            // What follows a batch that finds no room would take no effect before it.
+            // After one batch of an origin is refused, its later ones would have no effect.
             if !full.contains(&origin) && self.assign(batch) == Err(RefusalKind::Overloaded) {
                 full.insert(origin);
             }
@@ -364,13 +377,15 @@ impl Pbft {
         self.requests.refused_at = is_short.then_some(self.executed);
     }
 
-    /// Whether the own view waits for this value. Asked of each that comes, so it costs no choice.
+    /// Whether this replica needs the value to begin its view. It runs for every arriving value, so it must
+    /// not recompute the choice.
     pub(super) fn is_wanted(&self, vote: Vote) -> bool {
         self.changing.missing.binary_search(&vote).is_ok()
     }
 
-    /// The view-changes that the own view begins with, and what they decide. All that are at hand, unless together they are longer than a
-    /// record may be: then the longest that the decision does not need stay out. A quorum of correct ones always fits (`Options::fitted`).
+    /// Selects the view-changes for this replica's new-view, and returns them with the resulting choice. It
+    /// takes all of them unless they exceed the size of a record, and then omits the largest that the choice
+    /// does not need. A quorum of correct ones always fits (`Options::fitted`).
     fn beginning(&self) -> Option<(Vec<&Change>, Choice)> {
         let choose = |changes: &[&Change]| choose(changes, self.quorum, self.options.window);
         let mut changes: Vec<&Change> =
@@ -396,15 +411,17 @@ impl Pbft {
         bytes + self.options.cosignature_bytes(changes.len()) <= self.options.new_view_bytes_max
     }
 
-    /// Whether a view-change that has yet to come may let the view begin lower. Correct replicas that have not gone beyond a checkpoint
-    /// decide all that follows it, so what keeps a view from there is a lie that their other words outweigh. Above a later checkpoint,
-    /// which perhaps one correct replica alone has reached, the others could not follow. Nobody need come, so hope has its time.
-    fn hopes_for_more(&self, changes: &[&Change], choice: &Choice) -> bool {
+    /// Whether to wait for more view-changes, which may allow an older starting checkpoint. The correct
+    /// replicas that have not passed a checkpoint determine all later slots. So only a false claim can block
+    /// that start, and further correct view-changes outweigh it. With a later checkpoint, which perhaps only
+    /// one correct replica has reached, the others could not follow. The wait is limited, because no more
+    /// view-changes may come.
+    fn awaits_more_changes(&self, changes: &[&Change], choice: &Choice) -> bool {
         let is_oldest = new_view::oldest(changes, self.quorum) == Some(choice.checkpoint.slot);
-        self.changing.hopes_until.is_some() && !is_oldest && changes.len() < self.members.len()
+        self.changing.grace_until.is_some() && !is_oldest && changes.len() < self.members.len()
     }
 
-    /// Values of a choice that are not known here.
+    /// The chosen values that this replica does not have.
     fn missing(&self, choice: &Choice) -> Vec<Vote> {
         let unknown = |vote: &&Vote| {
             let known = self.slots.get(vote.slot).is_some_and(|place| place.knows(vote.digest));
@@ -413,8 +430,9 @@ impl Pbft {
         choice.values.iter().filter(unknown).copied().collect()
     }
 
-    /// "Backups accept a new-view message if it is signed properly, if the view-change messages it contains are valid for the view, and
-    /// if they compute the same choice." The choice is not even asked for: it is computed.
+    /// "Backups accept a new-view message if it is signed properly, if the view-change messages it contains
+    /// are valid for the view, and if they compute the same choice." Here the message carries no choice, and
+    /// each backup computes it.
     pub(super) fn on_new_view(&mut self, now: Instant, new_view: SharedView, out: &mut Outbox) {
         let (view, primary) = (new_view.view, self.primary_of(new_view.view));
         let has_begun = view == self.view && self.active;
@@ -433,11 +451,11 @@ impl Pbft {
             &new_view.signature,
             &new_view.cosignature,
         ) {
-            // From whomever: it proves nothing about the primary.
+            // Anybody could have forged this, so it proves nothing about the primary.
             return;
         }
         if has_begun {
-            // Its primary tells others that it began otherwise, and may convict itself by that.
+            // The primary has sent others a different new-view for this view, which may prove it faulty.
             if self.evidence.try_begin_check(ProofKind::NewView) {
                 let (proof, cosignatures) = match &self.new_view {
                     Some(known) => (
@@ -463,7 +481,8 @@ impl Pbft {
         let Some(choice) = choice else {
             out.fault(primary, FaultKind::BadNewView { view });
             self.accuse(primary, Proof::NewView(Box::new(new_view.into_inner())), out);
-            // Of a later view too it is proof. But whoever left for one liar's word would go wherever that wants, and alone.
+            // An invalid new-view for a later view is proof too, but no reason to leave. Otherwise one
+            // Byzantine replica could send this replica, alone, to any view.
             if view == self.view {
                 self.leave(now, view.next(), out);
             }
@@ -472,15 +491,16 @@ impl Pbft {
         self.quit_view(now, view);
         self.note(Note::View { view, active: true, proof: new_view.body().clone() }, out);
         self.begin(now, new_view, choice, out);
-        self.say_status(now, out);
+        self.send_status(now, out);
     }
 
-    /// The view begins: its window, and what it assigns to the slots that earlier views may have decided.
+    /// Begins the view: sets its window, and assigns the chosen values to the slots that earlier views may
+    /// have decided.
     fn begin(&mut self, now: Instant, new_view: SharedView, choice: Choice, out: &mut Outbox) {
         let changes: Vec<&Change> = new_view.changes.iter().collect();
         let is_certified = is_certified(choice.checkpoint.slot, &changes, self.quorum);
         (self.active, self.new_view) = (true, Some(new_view));
-        (self.changing.deadline, self.changing.hopes_until) = (None, None);
+        (self.changing.deadline, self.changing.grace_until) = (None, None);
         self.changing.entered = now;
         self.changing.missing.clear();
         self.changing.timeout.begin(now);
@@ -497,7 +517,8 @@ impl Pbft {
         self.assign_begun(now, values, out);
     }
 
-    /// What the view begins with stands at its slots; of that so much is accepted as is known and within the water marks.
+    /// Assigns the new-view's values to their slots, and accepts those that are known and within the
+    /// watermarks.
     fn assign_begun(&mut self, now: Instant, values: Vec<Vote>, out: &mut Outbox) {
         let mut missing = Vec::new();
         for vote in values {
@@ -507,7 +528,7 @@ impl Pbft {
             let place = self.slots.at(vote.slot);
             if place.committed.is_some_and(|digest| digest != vote.digest) {
                 if place.counted {
-                    // More than f lie: nothing that this replica could say would be right.
+                    // More than f replicas are Byzantine, so no vote by this replica would be right.
                     let fault = FaultKind::RewritesCommitted { slot: vote.slot, commit: self.executed };
                     out.fault(self.primary(), fault);
                 }
@@ -533,8 +554,8 @@ impl Pbft {
         }
     }
 
-    /// The view agrees on slots above a checkpoint. What lies below may be forgotten only if a quorum has been there: else what this
-    /// replica has said of it is perhaps what those need that have not.
+    /// Starts the view's agreement above `checkpoint`. The slots below it are discarded only if a quorum has
+    /// reached it. Otherwise the replicas that have not may still need this replica's votes on them.
     fn begin_above(&mut self, checkpoint: Vote, is_certified: bool, out: &mut Outbox) {
         if is_certified && self.slots.low() < checkpoint.slot {
             self.raise_low(checkpoint);
@@ -542,7 +563,8 @@ impl Pbft {
             if is_here && self.boundary() != Some(checkpoint.slot) {
                 self.stabilize(checkpoint, out);
             } else {
-                // A restart that began lower would not tell of what was accepted above the window there.
+                // Log it, because a restart with a lower window would not report the values accepted above
+                // that window.
                 self.note(Note::Passed { vote: checkpoint }, out);
             }
         }
@@ -551,8 +573,8 @@ impl Pbft {
         self.slots.drop_far(self.executed);
     }
 
-    /// What the view began with above the high water mark is accepted when that has risen.
-    pub(super) fn accept_risen(&mut self, now: Instant, out: &mut Outbox) {
+    /// Accepts the new-view's values above the old high watermark once the watermark has risen.
+    pub(super) fn accept_after_window_moved(&mut self, now: Instant, out: &mut Outbox) {
         let reach = self.begun.min(self.slots.high());
         if self.active && self.bound < reach {
             self.bound = reach;
@@ -573,7 +595,7 @@ impl Pbft {
     }
 }
 
-/// Views, slots and lists that a correct replica could send.
+/// Whether a view-change's views, slots and list sizes are ones that a correct replica could send.
 pub(super) fn is_change_sane(change: &Change, window: u64, checkpoint_every: u64) -> bool {
     let Change { view, stable, checkpoints, prepared, accepted, .. } = change;
     let within = |slot: Slot| *stable < slot && slot.0 - stable.0 <= window;
@@ -584,7 +606,7 @@ pub(super) fn is_change_sane(change: &Change, window: u64, checkpoint_every: u64
         && is_checkpoint(*stable)
         && checkpoints.iter().all(|vote| is_checkpoint(vote.slot))
         && prepared.iter().all(|p| p.view < *view && within(p.vote.slot))
-        // A liar's must not be longer than a correct one's could be.
+        // A Byzantine replica's message must not be larger than a correct one's could be.
         && change.bytes() <= change_bytes_max(window, checkpoint_every)
         && accepted.chunk_by(|a, b| a.vote.slot == b.vote.slot).all(|one| one.len() <= VALUES_MAX)
         && accepted.iter().all(|a| a.view < *view && within(a.vote.slot))

@@ -1,4 +1,5 @@
-//! What a follower does with a leader's entries (thesis 3.5).
+//! The follower's side of Raft's log replication: checks, appends and acknowledges the leader's entries
+//! (thesis 3.5).
 
 use super::{Raft, Role};
 use crate::{FaultKind, Outbox, Target};
@@ -7,13 +8,13 @@ use quorate_core::base::{Instant, NodeId, Slot, Term};
 use quorate_core::wire::Entry;
 use quorate_core::wire::raft::{AppendOutcome, Message};
 
-/// What the leader is to be told when the burst ends: one answer for all its appends that matched.
+/// The reply due at the end of the turn (one batch of inputs). It covers all of the turn's matching appends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Acknowledgement {
     to: NodeId,
-    /// The newest round of confirmation.
+    /// The newest read confirmation round.
     round: u64,
-    /// The leader wants to hear at once: one of the appends was a heartbeat, or began a round.
+    /// The leader needs a reply at once, because one of the appends was a heartbeat or began a round.
     is_urgent: bool,
 }
 
@@ -57,7 +58,7 @@ impl Raft {
         if !self.take_entries(from, entries, out) {
             return;
         }
-        // What was matched once in this term stays so: a late, shorter append changes nothing.
+        // Entries that have matched in this term stay matched, so a late, shorter append changes nothing.
         self.verified = self.verified.max(end);
         if canary::on(Canary::CutMatchingSuffix) && self.commit <= end && end < self.log.last() {
             self.cut(end.next());
@@ -69,7 +70,7 @@ impl Raft {
         if self.verified < commit {
             self.placement.restart_wait();
         }
-        // Only what is known to agree with this leader's log may commit, not all that the own log holds (3.5).
+        // Only entries known to match this leader's log may commit, not everything in the local log (3.5).
         self.commit_to(commit.min(self.verified), out);
         self.owe_acknowledgement(from, round, is_question);
     }
@@ -84,8 +85,9 @@ impl Raft {
         });
     }
 
-    /// The leader lives. What it says is committed is so here as far as this log is known to agree with its own: no more than that may
-    /// commit (3.5), and nothing is cut, however many entries are still on their way behind it.
+    /// Handles a heartbeat. The leader's commit index applies only as far as the local log is known to match
+    /// the leader's (3.5). Nothing is truncated, because the heartbeat may have overtaken entries that are
+    /// still in flight.
     pub(super) fn on_heartbeat(
         &mut self,
         now: Instant,
@@ -115,7 +117,8 @@ impl Raft {
         self.reply(Target::One(from), Message::HeartbeatReply { term: self.term, round, lags }, out);
     }
 
-    /// A message that only a leader sends has come: false if it is of an older term, or of a second leader.
+    /// Accepts the sender of a leader-only message as the leader. Returns false if the message is from an
+    /// older term or from a second leader.
     pub(super) fn accept_leader(&mut self, now: Instant, from: NodeId, term: Term, out: &mut Outbox) -> bool {
         assert!(term <= self.term, "a later term was entered");
         if term < self.term {
@@ -134,22 +137,24 @@ impl Raft {
         true
     }
 
-    /// What to say if the log does not agree at `prev_slot`: "if a follower does not have prev in its log, it refuses" (3.5).
+    /// Returns the rejection if the log does not match at `prev_slot`: "if a follower does not have prev in
+    /// its log, it refuses" (3.5).
     fn conflict(&self, prev_slot: Slot, prev_term: Term) -> Option<AppendOutcome> {
         match self.log.term_at(prev_slot) {
             Some(term) if term == prev_term => return None,
-            // What has left the log is committed, and so agrees with every later leader.
+            // Compacted entries are committed, so they match the log of every later leader.
             None if prev_slot < self.log.compacted().slot => return None,
             _ => (),
         }
-        // Back over a term at a time (3.5): nothing above the hint can agree.
+        // Skip back a whole term at a time (3.5). Nothing above the hint can match.
         let slot = self.log.back_to(prev_slot, prev_term).max(self.commit);
         let term = self.log.term_at(slot).expect("from the floor to the last");
         Some(AppendOutcome::Conflict { prev_slot, slot, term })
     }
 
-    /// "If an existing entry conflicts with a new one, delete it and all that follow; append any new entries not already in the
-    /// log" (3.5). What agrees stays, so that a late append removes nothing. False if the entries contradict what is committed.
+    /// "If an existing entry conflicts with a new one, delete it and all that follow; append any new entries
+    /// not already in the log" (3.5). Matching entries stay, so that a late append removes nothing. Returns
+    /// false if the entries contradict committed ones or are out of order.
     fn take_entries(&mut self, from: NodeId, entries: Vec<Entry>, out: &mut Outbox) -> bool {
         for entry in entries {
             let slot = entry.slot;
@@ -179,7 +184,7 @@ impl Raft {
         true
     }
 
-    /// The entries from `slot` on do not agree with the leader's.
+    /// Truncates the log from `slot` on, where it conflicts with the leader's.
     fn cut(&mut self, slot: Slot) {
         self.log.cut(slot);
         self.writes.cut(slot);
@@ -200,8 +205,9 @@ impl Raft {
         self.reply(Target::One(from), message, out);
     }
 
-    /// Ends the burst: "followers may not acknowledge entries before they are durable" (3.8), but a leader that only wants to
-    /// know whether it is heard is answered at once with what is durable already, however long the disk takes.
+    /// Sends the turn's acknowledgement: "followers may not acknowledge entries before they are durable"
+    /// (3.8). But a leader that only needs to know that it is heard gets an immediate reply with the durable
+    /// prefix, however slow the disk is.
     pub(super) fn acknowledge(&mut self, out: &mut Outbox) {
         let Some(Acknowledgement { to, round, is_urgent }) = self.acknowledgement.take() else { return };
         assert_eq!(self.leader, Some(to));
@@ -224,7 +230,8 @@ impl Raft {
     }
 }
 
-/// The first slot where entries are not consecutive, or terms or stamps fall, or a term is later than the leader's.
+/// Finds the first slot at which the entries are not consecutive, a term or timestamp decreases, or a term
+/// exceeds the leader's.
 fn first_disorder(prev_slot: Slot, prev_term: Term, leader: Term, entries: &[Entry]) -> Option<Slot> {
     let mut slot = prev_slot;
     let mut term = prev_term;

@@ -1,4 +1,5 @@
-//! What is decided (thesis 3.5, 3.6.2).
+//! Advances Raft's commit index, and hands committed entries to the store, which is the state machine (thesis
+//! 3.5, 3.6.2).
 
 use super::{Raft, Role};
 use crate::{Fetch, Outbox};
@@ -6,18 +7,20 @@ use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{JobId, Slot};
 use quorate_core::wire::{Entry, EntryKind};
 
-/// Decided entries that have left memory, on their way back from disk: after a start, or at a store that is slow.
+/// Reads back committed entries that have left memory, after a start or for a slow store.
 #[derive(Clone, Debug, Default)]
 pub(super) struct CatchUp {
-    /// The errand under way.
+    /// The running disk read.
     pub job: Option<JobId>,
-    /// The next one leaves when the store has come here: so one errand's entries are read while another's are applied, and no more.
+    /// The next read starts when the store has applied this slot. So one read's entries are loaded while the
+    /// previous read's are applied, and no more.
     resume: Slot,
 }
 
 impl Raft {
-    /// Ends a leader's burst: "if there exists an N such that N > commitIndex, a majority of matchIndex[i] >= N, and
-    /// log[N].term == currentTerm: set commitIndex = N" (3.5, 3.6.2).
+    /// Advances the leader's commit index at the end of the turn: "if there exists an N such that N >
+    /// commitIndex, a majority of matchIndex[i] >= N, and log[N].term == currentTerm: set commitIndex = N"
+    /// (3.5, 3.6.2).
     pub(super) fn count(&mut self, out: &mut Outbox) {
         if !self.recount || self.request.as_ref().is_some_and(|request| request.pauses_commits()) {
             return;
@@ -28,16 +31,18 @@ impl Raft {
         if canary::on(Canary::CommitScanStops) && self.log.term_at(self.commit.next()) != Some(self.term) {
             return;
         }
-        // Figure 8: an older term's entry on a majority may still be replaced. It commits with the first of the own term above
-        // it, and terms do not fall, so nothing below `candidate` need be looked at.
+        // Figure 8: an older term's entry may still be replaced even if a majority has it. It commits with
+        // the first entry of the current term above it. Terms never decrease along the log, so no slot below
+        // `candidate` needs checking.
         let is_own = self.log.term_at(candidate) == Some(self.term) || canary::on(Canary::CommitOlderTerm);
         if self.commit < candidate && is_own {
             self.commit_to(candidate, out);
         }
     }
 
-    /// The highest slot that a majority holds durably. This replica's own copy counts like any other: when it is durable
-    /// (10.2.1), else it could commit, crash, forget, and be led by one that never had it.
+    /// The highest slot that a majority holds durably. The leader's own copy also counts only once it is
+    /// durable (10.2.1). Otherwise it could commit an entry, lose it in a crash, and follow a leader that
+    /// never had it.
     fn held_by_quorum(&self) -> Slot {
         let counts_undurable = canary::on(Canary::CountOwnUndurable)
             || (canary::on(Canary::SingleNodeUndurable) && self.peers.is_empty());
@@ -45,7 +50,7 @@ impl Raft {
         self.quorum_value(own, |p| p.matched)
     }
 
-    /// Decides everything up to `slot`. The commit index only rises, whatever is said.
+    /// Commits everything up to `slot`. The commit index never decreases, even if `slot` is lower.
     pub(super) fn commit_to(&mut self, slot: Slot, out: &mut Outbox) {
         assert!(slot <= self.verified && self.verified <= self.log.last());
         self.commit = if canary::on(Canary::CommitFalls) { slot } else { self.commit.max(slot) };
@@ -55,7 +60,7 @@ impl Raft {
         self.deliver(out);
     }
 
-    /// Hands the store what is decided, in order; what has left memory comes from disk first.
+    /// Hands committed entries to the store in order, reading from disk those that have left memory.
     pub(super) fn deliver(&mut self, out: &mut Outbox) {
         if self.is_witness() {
             self.delivered = self.commit;
@@ -70,7 +75,8 @@ impl Raft {
     }
 
     fn hand_to_store(&mut self, entry: Entry, out: &mut Outbox) {
-        // The origin's clients wait for its own apply.
+        // The follower that submitted the entry must apply it to answer its clients, so it needs the commit
+        // index soon.
         if entry.kind == EntryKind::Batch
             && let Some(peer) = self.peers.iter_mut().find(|p| p.id == entry.origin.node)
         {
@@ -91,7 +97,7 @@ impl Raft {
         out.ship(job, Fetch::Entries { from, count, bytes: self.options.catch_up_bytes_max });
     }
 
-    /// Decided entries have come from disk. A leader's snapshot may have overtaken them.
+    /// Hands over committed entries that were read from disk, unless a leader's snapshot has superseded them.
     pub(super) fn deliver_fetched(&mut self, entries: Vec<Entry>, out: &mut Outbox) {
         if entries.first().is_none_or(|first| first.slot != self.delivered.next()) {
             return;

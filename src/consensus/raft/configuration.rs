@@ -1,4 +1,5 @@
-//! Who is in the group according to the log (thesis 4.1, 4.3): [`Configurations`] follows the log.
+//! Tracks a Raft group's membership as configuration entries are appended, truncated and committed (thesis
+//! 4.1, 4.3). The main type is [`Configurations`].
 
 use crate::configuration::Configuration;
 use quorate_core::base::canary::{self, Canary};
@@ -16,12 +17,13 @@ pub(super) struct Configurations {
     committed: Configuration,
     /// Invariant: its entry is in the log, and its epoch is above that of `committed`.
     pending: Option<Box<Configuration>>,
-    /// `committed` was given to a joining replica, and its log has not come that far.
+    /// `committed` was given to a joining replica, whose log has not reached it yet.
     is_ahead_of_log: bool,
 }
 
 impl Configurations {
-    /// The configurations of a replica before its first entry. An anchor is a later, committed membership, or the initial one.
+    /// The configurations of a replica before its first entry. `start` is a later, committed membership for a
+    /// joining replica, or the initial one.
     pub fn new(initial: NodeSet, start: Option<Membership>) -> Configurations {
         let is_ahead_of_log = start.as_ref().is_some_and(|start| 0 < start.epoch);
         let start = start.filter(|start| is_ahead_of_log || !start.witnesses.is_empty());
@@ -48,7 +50,7 @@ impl Configurations {
         self.is_ahead_of_log
     }
 
-    /// An entry was appended. True if it is a configuration.
+    /// Notes an appended entry, and returns whether it is a configuration.
     #[inline]
     pub fn append(&mut self, entry: &Entry) -> bool {
         if entry.origin.node != OPERATOR || entry.kind != EntryKind::Batch {
@@ -67,23 +69,23 @@ impl Configurations {
             self.adopt(next);
         }
     }
-    /// The entries from `slot` on are gone. True if a configuration was among them.
+    /// Notes a truncation from `slot` on, and returns whether it removed a configuration.
     pub fn cut(&mut self, slot: Slot) -> bool {
         self.pending.take_if(|pending| slot <= pending.slot).is_some()
     }
-    /// The log is committed up to `slot`. True if that commits a configuration.
+    /// Notes that the log is committed up to `slot`, and returns whether that commits a configuration.
     #[inline]
     pub fn commit(&mut self, slot: Slot) -> bool {
         self.pending.take_if(|pending| pending.slot <= slot).map(|pending| self.adopt(*pending)).is_some()
     }
-    /// Takes a committed configuration that the log or a snapshot holds, unless it is older.
+    /// Adopts a committed configuration from the log or a snapshot, unless it is older than the current one.
     pub fn adopt(&mut self, committed: Configuration) {
         if self.committed.epoch <= committed.epoch && committed.membership.is_some() {
             self.pending.take_if(|pending| pending.epoch <= committed.epoch);
             (self.committed, self.is_ahead_of_log) = (committed, false);
         }
     }
-    /// Adds what a replayed log holds.
+    /// Adds the configurations of a replayed log.
     pub fn extend(&mut self, replayed: Configurations) {
         self.adopt(replayed.committed);
         replayed.pending.into_iter().for_each(|pending| self.push(*pending));

@@ -1,8 +1,10 @@
-//! Under a heavy load, the followers that the quorum does not need get several entries at once.
+//! Deferred replication in Raft: under heavy load, the followers that the quorum does not need get several
+//! entries at once.
 //!
-//! Each append costs a follower two wake-ups, a synced write and a reply, however long it is. The leader therefore sends a large entry at
-//! once only to a quorum: first to the followers whose own clients wait, then to those that have acknowledged the most. If one of them
-//! stalls, the others overtake it with their next append and take its place. A commit then waits for at most `DELAY_MAX`.
+//! Each append costs a follower two wake-ups, a synced write and a reply, however long it is. The leader
+//! therefore sends a large entry at once only to a quorum: first to the followers whose own clients wait,
+//! then to those that have acknowledged the most. If one of them stalls, the others overtake it with their
+//! next append and take its place. A commit then waits for at most `DELAY_MAX`.
 
 use super::Raft;
 use super::progress::{Mode, Progress};
@@ -12,14 +14,15 @@ use smallvec::SmallVec;
 use std::cmp::Reverse;
 use std::time::Duration;
 
-/// An entry is large from this part of `Options::append_bytes_max` on.
+/// An entry is large if it has at least `Options::append_bytes_max` divided by this.
 const LARGE_PART: usize = 8;
-/// A follower's backlog leaves once it is so many times `Options::append_bytes_max`.
+/// A follower's backlog is sent once it is this many times `Options::append_bytes_max`.
 const BACKLOG_APPENDS: usize = 2;
-/// It also leaves after this part of `Options::heartbeat`, or after `DELAY_MAX`.
+/// A backlog is also sent after `Options::heartbeat` divided by this, or after `DELAY_MAX` if that is
+/// shorter.
 const DELAY_PART: u32 = 6;
 const DELAY_MAX: Duration = Duration::from_millis(8);
-/// A follower whose clients have waited for one of the last so many slots probably has more of them.
+/// A follower whose clients have waited for one of this many recent slots probably has more clients waiting.
 const WANTED_SLOTS: u64 = 64;
 
 /// The followers from which the leader holds entries back.
@@ -30,7 +33,7 @@ pub(super) struct Deferred {
 }
 
 impl Raft {
-    /// Decides which followers get no entries in this burst. It returns those of the previous burst.
+    /// Decides which followers get no entries in this turn, and returns those of the previous turn.
     pub(super) fn defer_followers(&mut self, now: Instant, beat: bool) -> Option<Deferred> {
         let before = self.deferred;
         let is_due = beat || before.is_some_and(|deferred| deferred.until <= now);
@@ -79,7 +82,7 @@ impl Raft {
             .collect()
     }
 
-    /// Whether a follower lacks the entries from `next` on, and they are few and not of its own clients.
+    /// Whether a follower's missing entries, from `next` on, are few and include none from its own clients.
     fn can_wait(&self, follower: NodeId, next: Slot) -> bool {
         let (last, mut bytes) = (self.log.last(), 0);
         let is_few = next <= last && last.0 - next.0 < self.options.max_log_entries_per_append as u64;

@@ -1,4 +1,5 @@
-//! Who leads: time-outs, trial votes, votes, the leader's own doubt (thesis 3.4, 3.8, 4.2.3, 6.2, 9.6).
+//! Raft's leader election: timeouts, pre-votes, votes, and the leader's quorum check (thesis 3.4, 3.8, 4.2.3,
+//! 6.2, 9.6).
 
 use super::progress::Progress;
 use super::{Raft, Role};
@@ -11,7 +12,8 @@ use quorate_core::wire::{Entry, EntryKind};
 use std::time::Duration;
 
 impl Raft {
-    /// Draws a new time-out: "election timeouts are chosen randomly from a fixed interval" (3.4).
+    /// Restarts the election timer with a new timeout: "election timeouts are chosen randomly from a fixed
+    /// interval" (3.4).
     pub(super) fn arm_election(&mut self, now: Instant) {
         let (min, max) = (self.options.election_min, self.options.election_max);
         let spread = (max - min).as_nanos() as u64;
@@ -19,24 +21,25 @@ impl Raft {
         self.restart_election_timer(now);
     }
 
-    /// The leader of the own term has spoken.
+    /// Notes a message from the current term's leader.
     pub(super) fn hear_leader(&mut self, now: Instant) {
         self.heard = Some(now);
         self.quiescence.hear_leader();
         self.restart_election_timer(now);
     }
 
-    /// "If a server receives a RequestVote request within the minimum election timeout of hearing from a current leader, it does
-    /// not update its term or grant its vote" (4.2.3). A leader hears itself; its own doubt is `check_quorum`.
-    pub(super) fn is_loyal(&self, now: Instant) -> bool {
+    /// Whether this replica ignores candidates: "If a server receives a RequestVote request within the
+    /// minimum election timeout of hearing from a current leader, it does not update its term or grant its
+    /// vote" (4.2.3). A leader always does, and steps down only through `check_quorum`.
+    pub(super) fn ignores_candidates(&self, now: Instant) -> bool {
         let lease = self.options.election_min * self.pacing.factor(now);
         let hears =
             self.heard.is_some_and(|heard| now.since(heard) < lease || now < self.pacing.excused_until);
         (self.options.check_quorum && (self.role == Role::Leader || hears)) || self.is_promised(now)
     }
 
-    /// The time-out has passed without a leader.
-    pub(super) fn stand(&mut self, now: Instant, out: &mut Outbox) {
+    /// Starts a pre-vote or an election after the election timer has expired.
+    pub(super) fn start_election(&mut self, now: Instant, out: &mut Outbox) {
         assert_ne!(self.role, Role::Leader);
         self.back_off(now);
         self.arm_election(now);
@@ -50,7 +53,7 @@ impl Raft {
         }
         let is_alone = self.is_quorum(NodeSet::from_iter([self.me]));
         if self.options.pre_vote && !is_alone && !canary::on(Canary::NoPreVote) {
-            self.try_out(out);
+            self.start_pre_vote(out);
         } else {
             self.campaign(now, false, out);
         }
@@ -58,11 +61,11 @@ impl Raft {
 
     /// "A candidate would only increment its term if it first learned from a majority of the cluster that they would be willing
     /// to grant the candidate their votes" (9.6).
-    fn try_out(&mut self, out: &mut Outbox) {
+    fn start_pre_vote(&mut self, out: &mut Outbox) {
         self.role = Role::PreCandidate;
         self.votes = NodeSet::from_iter([self.me]);
         let message = self.vote_message(self.term.next(), true, false);
-        // It speaks of nothing that this replica promises.
+        // A pre-vote promises nothing, so it need not wait for the disk.
         out.send(Target::Others, message);
     }
 
@@ -74,11 +77,12 @@ impl Raft {
         self.elections += 1;
         self.votes = NodeSet::default();
         let message = self.vote_message(self.term, false, transfer);
-        // Our own vote must be durable before anyone hears of it (3.8): else we could vote twice in this term.
+        // This replica's own vote must be durable before the request is sent (3.8), or it could vote twice in
+        // this term.
         out.send_after(out.last_ticket(), Target::Others, message);
     }
 
-    /// Repeats the question to one peer, whose link has come up.
+    /// Repeats the vote request to a peer whose connection has come up.
     pub(super) fn request_vote(&mut self, peer: NodeId, out: &mut Outbox) {
         let message = self.vote_message(self.term, false, false);
         out.send_after(out.last_ticket(), Target::One(peer), message);
@@ -111,8 +115,9 @@ impl Raft {
         last: (Term, Slot),
         out: &mut Outbox,
     ) {
-        let granted = self.term < term && !self.is_loyal(now) && self.is_up_to_date(last);
-        // Granted, the answer names the term that was asked about; refused, our own, from which a straggler learns.
+        let granted = self.term < term && !self.ignores_candidates(now) && self.is_up_to_date(last);
+        // A grant names the requested term. A refusal names this replica's term, so that a lagging candidate
+        // learns it.
         let term = if granted { term } else { self.term };
         self.reply(Target::One(from), Message::VoteReply { term, granted, pre: true }, out);
         if granted && self.linked.is_some() {
@@ -130,7 +135,7 @@ impl Raft {
         out: &mut Outbox,
     ) {
         if self.term < term {
-            assert!(!transfer && self.is_loyal(now), "any other vote raised our term");
+            assert!(!transfer && self.ignores_candidates(now), "any other vote raised our term");
             return;
         }
         let is_free = self.vote.is_none() || self.vote == Some(from) || canary::on(Canary::TwoVotes);
@@ -155,7 +160,8 @@ impl Raft {
         pre: bool,
         out: &mut Outbox,
     ) {
-        // A late answer to an earlier question speaks of another term (hazard: two leaders in one term).
+        // A late reply to an earlier request names another term. Counting it could elect two leaders in one
+        // term.
         let asked = match self.role {
             Role::PreCandidate => pre && term == self.term.next(),
             Role::Candidate => !pre && (term == self.term || canary::on(Canary::VoteReplyAnyTerm)),
@@ -197,7 +203,8 @@ impl Raft {
         self.begin_witnessing();
         self.transfer.begin_term(self.is_witness());
         self.reads.start_term();
-        // Only an entry of the own term commits by being counted (3.6.2), and only then is the commit index known (6.4).
+        // Only an entry of the leader's own term commits by counting replicas (3.6.2), and only then does the
+        // leader know the commit index (6.4).
         let slot = last.slot.next();
         let entry =
             Entry { term: self.term, slot, stamp: last.stamp, kind: EntryKind::Empty, ..Entry::default() };
@@ -275,7 +282,8 @@ impl Raft {
         }
     }
 
-    /// Sends what speaks of the own term and vote: at once if they are durable, else after everything that is being written.
+    /// Sends a message that reports this replica's term or vote. It leaves at once if they are durable, and
+    /// otherwise after all pending writes.
     pub(super) fn reply(&mut self, to: Target, message: Message, out: &mut Outbox) {
         if self.writes.is_vote_durable() || canary::on(Canary::VoteBeforeDurable) {
             out.send(to, message);

@@ -33,8 +33,8 @@ pub(super) struct Lease {
     is_allowed: bool,
     /// Before this instant the replica neither votes nor campaigns, except in a leadership transfer.
     promised_until: Instant,
-    /// The term and the `asked` of a request of this burst. The burst's time may be older than the request, so the promise waits for
-    /// the host's clock.
+    /// The term and `asked` time of a lease request from this turn (batch of inputs). The turn's time may be
+    /// older than the request, so the promise waits for a fresh reading of the host's clock.
     requested: Option<(Term, Instant)>,
     /// Only at the leader, from the first lease read of its term.
     held: Option<Box<Held>>,
@@ -44,7 +44,7 @@ pub(super) struct Lease {
 
 #[derive(Clone, Debug, Default)]
 struct Held {
-    /// Reads of this burst. They wait for the host's clock.
+    /// The reads of this turn. They wait for a fresh reading of the host's clock.
     askers: Vec<Asker>,
     /// At most one for each follower.
     promises: Vec<Promise>,
@@ -110,7 +110,7 @@ impl Raft {
         }
     }
 
-    /// Answers the request of this burst. `now` was read after it arrived.
+    /// Answers this turn's lease request. `now` was read after the request arrived.
     pub(super) fn promise(&mut self, now: Instant, out: &mut Outbox) {
         let requested = self.reads.lease.requested.take().filter(|(term, _)| *term == self.term);
         if let Some(((_, asked), leader)) = requested.zip(self.leader) {
@@ -128,7 +128,7 @@ impl Raft {
 
 /// The leader's side.
 impl Raft {
-    /// Takes a read that may be answered under the lease.
+    /// Queues a read that may be answered under the lease.
     pub(super) fn await_lease(&mut self, now: Instant, asker: Asker) {
         assert_eq!(self.role, Role::Leader);
         let held = self.reads.lease.held.get_or_insert_default();
@@ -149,7 +149,7 @@ impl Raft {
         }
     }
 
-    /// A follower is about to be told to campaign.
+    /// Gives up leases for the rest of the term, before a follower is told to campaign.
     pub(super) fn forfeit_lease(&mut self) {
         if !canary::on(Canary::LeaseSurvivesTransfer) {
             self.reads.lease.forfeited = self.term;

@@ -1,29 +1,28 @@
-//! The newest part of the log, in memory. Older entries are on disk and come back by an errand; still older ones are in a snapshot.
+//! Caches the newest part of the Raft log in memory. Older entries are read from disk asynchronously, and
+//! still older ones exist only in a snapshot.
 //!
 //! ```text
-//!   in a snapshot only      on disk                 in memory
-//!   1 ........... floor | floor+1 ....... base | base+1 ....... last
+//!   in a snapshot only          on disk                     in memory
+//!   1 ........... compacted | compacted+1 ....... base | base+1 ....... last
 //! ```
 //!
-//! What is on disk only need not be applied, nor even committed: a log that is longer than memory is read back as it is applied.
+//! Entries that are only on disk need not be applied, or even committed. A log that is larger than memory is
+//! read back as it is applied.
 
 use quorate_core::base::{Slot, Stamp, Term};
 use quorate_core::wire::Entry;
 use std::collections::VecDeque;
 
-/// Bytes that an entry adds to the log beside its body, about.
+/// The approximate bytes that an entry adds to the log besides its body.
 pub(super) const ENTRY_OVERHEAD: u64 = 128;
-/// Only an entry with a large value is longer.
+/// The maximum size of an ordinary entry. Only an entry with a large value exceeds it.
 const ORDINARY_BYTES_MAX: u64 = 256 << 10;
 
-/// An entry without its content.
+/// An entry's slot, term and timestamp, without its content.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Mark {
-    /// The entry's position in the log.
     pub slot: Slot,
-    /// The term in which the entry was created.
     pub term: Term,
-    /// The entry's timestamp.
     pub stamp: Stamp,
 }
 
@@ -36,26 +35,28 @@ impl Mark {
     }
 }
 
-/// The in-memory cache of the newest log entries. Invariant: `floor.slot <= base.slot`.
+/// The in-memory cache of the newest log entries. Invariant: `compacted.slot <= base.slot`.
 #[derive(Clone, Debug)]
 pub struct LogCache {
     compacted: Mark,
     base: Mark,
-    /// Invariant: consecutive from `base.slot + 1`; terms and stamps do not fall.
+    /// Invariant: consecutive from `base.slot + 1`, and terms and timestamps never decrease.
     entries: VecDeque<Entry>,
-    /// Sum of the lengths of their bodies.
+    /// The total size of the bodies in `entries`.
     bytes: usize,
-    /// Bytes that entries have added to the log since this value was made, about: those that were cut and heads included.
+    /// The approximate bytes appended to the log since this cache was created, including headers and
+    /// truncated entries.
     grown: u64,
-    /// The mean bytes of recent bodies.
+    /// The mean size of recent bodies.
     mean_bytes: u64,
-    /// The first slot of each term above `compacted`. Invariant: both rise; the first run begins at `floor.slot + 1`.
-    /// So the term of any slot is known without its entry, and one can go back over a term at a time.
+    /// The first slot of each term above `compacted`. This gives the term of any slot without its entry, and
+    /// allows skipping back a term at a time. Invariant: slots and terms ascend, and the first run begins at
+    /// `compacted.slot + 1`.
     runs: VecDeque<(Slot, Term)>,
 }
 
 impl LogCache {
-    /// Nothing above `compacted`.
+    /// An empty log that starts after `compacted`.
     pub(crate) fn new(compacted: Mark) -> LogCache {
         LogCache {
             compacted,
@@ -68,42 +69,43 @@ impl LogCache {
         }
     }
 
-    /// What lies at and below it is in a snapshot only.
+    /// The compaction point. Entries at and below it exist only in a snapshot.
     pub fn compacted(&self) -> Mark {
         self.compacted
     }
-    /// What lies above it is in memory.
+    /// The slot above which entries are in memory.
     pub(crate) fn base(&self) -> Slot {
         self.base.slot
     }
-    /// The newest entry.
+    /// The slot of the newest entry.
     pub fn last(&self) -> Slot {
         Slot(self.base.slot.0 + self.entries.len() as u64)
     }
-    /// The newest entry's place, term and stamp.
+    /// The newest entry's slot, term and timestamp.
     pub(crate) fn last_mark(&self) -> Mark {
         self.entries.back().map_or(self.base, Mark::of)
     }
-    /// Bytes of bodies in memory.
+    /// The total size of the bodies in memory.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
-    /// Bytes by which the log has grown, about; a number to be compared with an earlier one.
+    /// The approximate bytes appended so far. Only the difference between two readings is meaningful.
     pub(crate) fn grown(&self) -> u64 {
         self.grown
     }
-    /// How many entries like the recent ones count as `entries` of ordinary size. It is at least 1. Behind a short snapshot less is
-    /// ordinary, because a follower gets that cheaply, and every start reads these entries.
+    /// How many entries of the recent size count as `entries` of ordinary size. It is at least 1. With a
+    /// small snapshot the ordinary size is smaller, because a follower can fetch that snapshot cheaply, and
+    /// every start reads the retained entries.
     pub(super) fn scaled(&self, entries: u64, snapshot_bytes: u64) -> u64 {
         let ordinary = (snapshot_bytes / 1024).clamp(ORDINARY_BYTES_MAX / 8, ORDINARY_BYTES_MAX);
         entries.div_ceil((self.mean_bytes + ordinary / 2).max(ordinary) / ordinary)
     }
-    /// Entries in memory.
+    /// The number of entries in memory.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// The term of the entry at `slot`, from the floor to the last.
+    /// The term at `slot`, for any slot from the compaction point to the last.
     pub fn term_at(&self, slot: Slot) -> Option<Term> {
         if slot == self.compacted.slot {
             return Some(self.compacted.term);
@@ -117,7 +119,7 @@ impl LogCache {
         }
     }
 
-    /// An entry in memory.
+    /// The entry at `slot`, if it is in memory.
     pub fn get(&self, slot: Slot) -> Option<&Entry> {
         let index = slot.0.checked_sub(self.base.slot.0 + 1)?;
         self.entries.get(usize::try_from(index).ok()?)
@@ -140,8 +142,9 @@ impl LogCache {
         entries
     }
 
-    /// The last slot at or below `slot` whose term is at most `term`; the floor if there is none. Everything between it and
-    /// `slot` has a larger term, so it cannot agree with a log that has `term` there (thesis 3.5).
+    /// The last slot at or below `slot` whose term is at most `term`, or the compaction point if there is
+    /// none. All later slots up to `slot` have a higher term, so they cannot match a log that has `term` at
+    /// `slot` (thesis 3.5).
     pub(crate) fn back_to(&self, slot: Slot, term: Term) -> Slot {
         let mut end = slot.min(self.last());
         for (first, of) in self.runs.iter().rev() {
@@ -174,7 +177,7 @@ impl LogCache {
         assert!(self.compacted.slot < from, "what is in a snapshot is never cut");
         let before = from.prev();
         if before < self.base.slot {
-            // The stamp of an entry that has left memory is not known any more: the nearest that is known.
+            // The timestamp of an evicted entry is unknown, so use the nearest earlier one that is known.
             let term = self.term_at(before).expect("between floor and last");
             self.entries.clear();
             self.bytes = 0;
@@ -189,7 +192,8 @@ impl LogCache {
         }
     }
 
-    /// Lets the oldest entries at or below `until` go from memory, so that at most `entries_max` and `bytes_max` of them stay.
+    /// Evicts the oldest entries, up to `until`, until at most `entries_max` entries and `bytes_max` bytes
+    /// remain.
     pub(crate) fn evict(&mut self, until: Slot, entries_max: usize, bytes_max: usize) {
         assert!(until <= self.last());
         while self.base.slot < until && (entries_max < self.entries.len() || bytes_max < self.bytes) {
@@ -203,14 +207,15 @@ impl LogCache {
         self.runs.shrink_to_fit();
     }
 
-    /// Everything at and below `compacted` is in a snapshot and leaves the log.
+    /// Discards the entries up to and including `up_to`, which a snapshot covers.
     pub(crate) fn compact(&mut self, up_to: Slot) {
         assert!(self.compacted.slot <= up_to && up_to <= self.last());
         let term = self.term_at(up_to).expect("between floor and last");
         while self.base.slot < up_to {
             self.pop_front();
         }
-        // An entry that has left memory leaves its stamp behind only at the base: the nearest that is known.
+        // Of the evicted entries, only the base's timestamp is known. Otherwise use the nearest earlier one
+        // that is known.
         let stamp = if self.base.slot == up_to { self.base.stamp } else { self.compacted.stamp };
         self.compacted = Mark { slot: up_to, term, stamp };
         while self.runs.get(1).is_some_and(|(first, _)| *first <= up_to.next()) {
@@ -223,7 +228,7 @@ impl LogCache {
         }
     }
 
-    /// Like `compact`, when all of the mark is known.
+    /// Like `compact`, for a caller that also knows the entry's term and timestamp.
     pub(crate) fn compact_to(&mut self, up_to: Mark) {
         if self.compacted.slot < up_to.slot {
             self.compact(up_to.slot);
@@ -234,7 +239,7 @@ impl LogCache {
         }
     }
 
-    /// A snapshot replaces everything.
+    /// Discards the whole log, which a snapshot replaces.
     pub(crate) fn reset(&mut self, compacted: Mark) {
         *self = LogCache { grown: self.grown, ..LogCache::new(compacted) };
     }
@@ -308,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_forgets_terms_too() {
+    fn truncation_forgets_terms_too() {
         let mut t = log(&[1, 2, 2, 3]);
         t.cut(Slot(3));
         t.check();
@@ -319,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slice_has_at_least_one_entry_and_stops_at_the_bytes() {
+    fn a_slice_has_at_least_one_entry_and_stops_at_the_byte_limit() {
         let t = log(&[1; 8]);
         assert_eq!(t.slice(Slot(2), 100, 35).iter().map(|e| e.slot.0).collect::<Vec<_>>(), [2, 3, 4]);
         assert_eq!(t.slice(Slot(8), 100, 1).len(), 1);

@@ -1,10 +1,11 @@
-//! A follower whose log lacks entries that it acknowledged: after a crash with `log.durability = "none"`, or from an older copy of its
-//! directory.
+//! Handles a Raft follower whose log lacks entries that it acknowledged, after a crash with
+//! `log.durability = "none"` or a start from an older copy of its directory.
 //!
-//! The commit index of a heartbeat never exceeds what the follower has acknowledged, so the follower can see the loss. It reports a
-//! conflict at slot zero, where no real conflict can be and which release 0.1.0 ignores. The leader then forgets what it knew of that
-//! log. Until the follower has the lost entries again, it does not stand for election, and votes only for a candidate that must hold
-//! them. It may also have lost a vote, which nothing here repairs, so a node with a durable log stops instead.
+//! The commit index in a heartbeat never exceeds what the follower has acknowledged, so the follower can
+//! detect the loss. It reports a conflict at slot zero, where no real conflict can be, and which release
+//! 0.1.0 ignores. The leader then resets its progress for that follower. Until the follower has the lost
+//! entries again, it does not campaign, and votes only for a candidate that must hold them. It may also have
+//! lost a vote, which nothing here repairs, so a node with a durable log stops instead.
 
 use super::Raft;
 use crate::{Outbox, Target};
@@ -21,7 +22,7 @@ impl Raft {
         self.commit < self.lacked.1
     }
 
-    /// The log does not hold what `leader` credits it with.
+    /// Tells `leader` that the log lacks entries that this replica has acknowledged.
     pub(super) fn report_loss(&mut self, leader: NodeId, out: &mut Outbox) {
         self.lacked = (self.term, self.lacked.1.max(std::mem::take(&mut self.credited)));
         let last = self.log.last_mark();
@@ -29,7 +30,8 @@ impl Raft {
         self.reply(Target::One(leader), Message::AppendReply { term: self.term, outcome, round: 0 }, out);
     }
 
-    /// A follower has lost entries, and its log ends at `last`. A late report is harmless: it costs one probe.
+    /// Handles a follower's report that it has lost entries and that its log ends at `last`. A late report is
+    /// harmless: it costs one probe.
     pub(super) fn on_loss(&mut self, peer: usize, last: Slot) {
         let p = &mut self.peers[peer];
         if p.matched != Slot::ZERO {

@@ -1,20 +1,25 @@
-//! Membership changes (thesis 4): which requests a leader accepts, how it leaves a joint configuration, and how members depart.
+//! Raft membership changes (thesis 4): which requests a leader accepts, how it leaves a joint configuration,
+//! and how members depart.
 //!
-//! A configuration is an operator batch whose body holds the whole next `Membership`, and each one is a new epoch. A core uses it from its
-//! append and drops it with its entry. The applier records it at its slot, so snapshots carry it. The node must refuse requests below
-//! feature level 3.
+//! A configuration is an operator batch whose body holds the whole next `Membership`, and each one is a new
+//! epoch. A core uses a configuration as soon as it is appended, and drops it if its entry is truncated. The
+//! applier records it at its slot, so snapshots carry it. The node must refuse requests below feature level
+//! 3.
 //!
-//! A leader notices a failed voter only after a timeout. So it appends a joint configuration only when a quorum of it has answered after
-//! the request arrived, and otherwise drops the request at that timeout. The host repeats a request until its epoch is committed or `validate_reconfig`
-//! refuses.
+//! A leader notices a failed voter only after a timeout. So it appends a joint configuration only when a
+//! quorum of it has answered after the request arrived, and otherwise drops the request at that timeout. The
+//! host repeats a request until its epoch is committed or `validate_reconfig` refuses.
 //!
-//! A new replica starts with an empty log and accepts a leader that it does not know. It votes only once a configuration lists it with its
-//! own generation. A replica with a generation above 0 answers nothing before a leader has sent `Welcome` with that generation, because a
-//! deposed leader could count it as the earlier holder of its position.
+//! Members are named by a *position* from 1 to 63, which is reused. A *generation* tells the successive
+//! holders of a position apart. A new replica starts with an empty log and accepts a leader that it does not
+//! know. It votes only once a configuration lists it with its own generation. A replica with a generation
+//! above 0 answers nothing before a leader has sent `Welcome` with that generation, because a deposed leader
+//! could count it as the earlier holder of its position.
 //!
-//! A leader that no longer votes replicates until the final configuration is committed, sends `TimeoutNow` and steps down. A leader serves
-//! a removed follower for another 4 × `election_max`, so that it can learn of its removal. Members ignore the vote requests of a non-member
-//! unless its log is ahead of theirs, so one that missed its removal cannot raise the term.
+//! A leader that no longer votes replicates until the final configuration is committed, sends `TimeoutNow`
+//! and steps down. A leader serves a removed follower for another 4 × `election_max`, so that it can learn of
+//! its removal. Members ignore the vote requests of a non-member unless its log is ahead of theirs, so one
+//! that missed its removal cannot raise the term.
 
 use super::progress::{Mode, Progress};
 use super::{Raft, Role};
@@ -30,13 +35,14 @@ use quorate_core::wire::{Batch, Entry, EntryKind};
 /// A leader serves a removed member for this many times `election_max`, so that it learns of its removal and of its last writes.
 const DEPARTURE_LASTS: u32 = 4;
 
-/// A request that changes the voters. A leader notices a failure only after a timeout, and a joint configuration without a live quorum
-/// could never be left. So the request waits until a quorum of it has answered anew.
+/// A request that changes the voters. A leader notices a failure only after a timeout, and a joint
+/// configuration without a live quorum could never be left. So the request waits until a quorum of that
+/// configuration has answered since its arrival.
 #[derive(Clone, Debug)]
 pub(super) struct Request {
     batch: Batch,
     configuration: Configuration,
-    /// The members that have sent a message since it arrived.
+    /// The members that have sent a message since the request arrived.
     pub heard: NodeSet,
     expires: Instant,
 }
@@ -60,7 +66,7 @@ impl Raft {
         let pending = self.configurations.pending()?;
         pending.membership.as_deref().map(|membership| (pending.slot, membership))
     }
-    /// The members of both, including learners and witnesses.
+    /// The members of the committed and the pending configuration, including learners and witnesses.
     pub(crate) fn members(&self) -> NodeSet {
         self.configurations.nodes()
     }
@@ -69,11 +75,11 @@ impl Raft {
         self.configurations.latest().is_quorum(nodes)
     }
 
-    /// This replica and the followers that pass a test.
+    /// This replica and the followers for which `counts` is true.
     fn with_followers(&self, counts: impl Fn(&Progress) -> bool) -> NodeSet {
         self.peers.iter().filter(|p| counts(p)).map(|p| p.id).chain([self.me]).collect()
     }
-    /// Whether this replica and the followers that pass a test are a quorum.
+    /// Whether this replica and the followers for which `counts` is true are a quorum.
     pub(super) fn has_quorum(&self, counts: impl Fn(&Progress) -> bool) -> bool {
         self.is_quorum(self.with_followers(counts))
     }
@@ -96,8 +102,9 @@ impl Raft {
     pub(super) fn successors(&self) -> NodeSet {
         self.configurations.latest().data_voters().without(NodeSet::from_iter([self.me]))
     }
-    /// A replica that lost its log and took its position again could help a stale candidate to win. So a joining replica votes only
-    /// when its log holds the configuration that added it.
+    /// Whether this replica may vote. A replica that lost its log and took its position again could help a
+    /// stale candidate to win. So a joining replica votes only when its log holds the configuration that
+    /// added it.
     pub(super) fn may_vote(&self) -> bool {
         let known = [self.configurations.committed(), self.configurations.latest()];
         known.iter().any(|it| it.lists(self.me, self.generation)) && !self.configurations.is_ahead_of_log()
@@ -111,8 +118,9 @@ impl Raft {
         voters.contains(self.me) && self.may_vote() && is_needed
     }
 
-    /// Whether to process a message from outside the known configurations. The own log may lack the sender's addition (4.1), so a
-    /// leader is heard, and a candidate whose log is ahead. A removed member is neither, and so cannot raise the term (4.2.3).
+    /// Whether to process a message from outside the known configurations. The local log may lack the
+    /// sender's addition (4.1), so messages from a leader, or from a candidate whose log is ahead, are
+    /// processed. A removed member is neither, and so cannot raise the term (4.2.3).
     pub(super) fn hears_non_member(&self, from: NodeId, message: &Message) -> bool {
         let last = self.log.last_mark();
         let is_position = (1..=NODES_MAX).contains(&usize::from(from.0));
@@ -143,7 +151,8 @@ impl Raft {
             && self.term == Term::ZERO
             && !matches!(message, Message::Signal { signal, .. } if *signal == welcome)
     }
-    /// Lets a follower that has acknowledged nothing, and may wait for it, enter the term.
+    /// Sends `Welcome` to a follower that has acknowledged nothing, because it may be waiting for that before
+    /// it enters the term.
     pub(super) fn welcome(&mut self, id: NodeId, out: &mut Outbox) {
         let latest = self.configurations.latest();
         let listed = latest.membership.as_ref().filter(|_| latest.nodes.contains(id));
@@ -155,7 +164,7 @@ impl Raft {
 
 /// Validation of a request.
 impl Raft {
-    /// Why this replica would not append an operator's request now.
+    /// Checks whether this replica would append an operator's request now.
     pub fn validate_reconfig(&self, request: &Batch) -> Result<(), ReconfigError> {
         let membership = Configuration::requested(self.cluster, request)?;
         if self.role != Role::Leader {
@@ -213,9 +222,9 @@ impl Raft {
     }
 }
 
-/// The course of a change.
+/// The steps of a change.
 impl Raft {
-    /// Takes an operator's request if it is fit.
+    /// Accepts an operator's request if it is valid.
     pub(super) fn reconfigure(&mut self, batch: Batch, out: &mut Outbox) {
         let reconfig =
             ReconfigRequest::decode(batch.body.bytes()).filter(|_| self.validate_reconfig(&batch).is_ok());
@@ -235,7 +244,8 @@ impl Raft {
         }
     }
 
-    /// Appends the waiting request once its quorum has answered, if it is still fit. The host repeats one that is dropped.
+    /// Appends the waiting request once its quorum has answered, if it is still valid. The host repeats a
+    /// request that is dropped.
     fn review_request(&mut self, now: Instant, out: &mut Outbox) {
         self.request.take_if(|request| request.expires <= now);
         let is_ready = self.request.as_ref().is_some_and(|it| {
@@ -265,14 +275,14 @@ impl Raft {
         self.verified = slot;
     }
 
-    /// A configuration was appended, committed, rolled back or installed.
+    /// Updates the leader's state after a configuration was appended, committed, rolled back or installed.
     pub(super) fn configuration_changed(&mut self) {
         self.choose_preferred();
         if self.role != Role::Leader {
             return;
         }
         self.add_followers(Progress::joining);
-        // Hosts act on a committed configuration, so all members hear of it at once.
+        // Nodes act on a committed configuration, so all members are sent the commit index at once.
         let slot = self.configurations.committed().slot;
         self.peers.iter_mut().for_each(|p| p.wanted = p.wanted.max(slot));
         let has_departed = self.peers.iter().any(|p| !self.members().contains(p.id));
@@ -292,7 +302,7 @@ impl Raft {
         self.peers.shrink_to_fit();
     }
 
-    /// Runs at the end of a leader's burst, after the commit index has moved.
+    /// Advances a membership change at the end of a leader's turn, after the commit index has moved.
     #[inline]
     pub(super) fn advance_configuration(&mut self, now: Instant, out: &mut Outbox) {
         if self.departure_ends.is_some_and(|end| end <= now) {

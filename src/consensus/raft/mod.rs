@@ -1,26 +1,34 @@
-//! Raft, as in Diego Ongaro's thesis "Consensus: Bridging Theory and Practice" (sections are cited where they are obeyed).
+//! Raft, following Diego Ongaro's thesis "Consensus: Bridging Theory and Practice", whose sections are cited
+//! at the code that implements them.
 //!
-//! [`Raft`] is one replica of one group. It is told facts and writes what it wants into an outbox; it never waits, never fails,
-//! never reads a clock. One file a concern:
+//! [`Raft`] is one replica of one group. It takes inputs and fills an outbox. It never blocks, fails or reads
+//! a clock.
 //!
+//! A *slot* is a log index. A *turn* is one batch of inputs, which `settle` ends. The *store* is the state
+//! machine, which applies committed entries asynchronously. The *host* is the node that drives this core. A
+//! *ticket* numbers a log record, so that a message can wait until the record is durable.
+//!
+//! # Modules
 //! - `log_cache`, `writes`: the log in memory, and how far it is durable.
-//! - `election`, `transfer`: who leads (3.4, 4.2.3, 6.2, 9.6, 3.10).
-//! - `append`: what a follower does with a leader's entries (3.5).
-//! - `replication`, `progress`: how a leader brings entries to followers (3.5, 10.2.1).
-//! - `commit`: what is decided (3.6.2).
-//! - `snapshot`: for whom the log no longer has what it needs (5).
-//! - `configuration`, `membership`: who votes, and how that changes (4). `witness`: a voter without a state machine.
+//! - `election`, `transfer`: leader election and leadership transfer (3.4, 4.2.3, 6.2, 9.6, 3.10).
+//! - `append`: how a follower handles the leader's entries (3.5).
+//! - `replication`, `progress`: how a leader sends entries to followers (3.5, 10.2.1).
+//! - `commit`: advances the commit index (3.6.2).
+//! - `snapshot`: snapshots for followers that need compacted entries (5).
+//! - `configuration`, `membership`: the voters, and how they change (4). `witness`: a voter without a state
+//!   machine.
 //! - `read`: reads without log entries (6.4). `lease`: reads without a round of heartbeats (6.4.1).
 //! - `loss`: a follower whose log lacks entries that it acknowledged.
 //! - `quiescence`: an idle group stops its timers. `pacing`: election timeouts when a node hosts many groups.
 //! - `placement`: leadership returns to the preferred member.
-//! - `recover`: a start from what was stored (3.8).
-//! - `registered`: the entry in the registry.
-//! - `state_hash`: what a model checker compares.
+//! - `recover`: restarts from the log (3.8).
+//! - `registered`: the entry in the protocol registry.
+//! - `state_hash`: the state that the model checker compares.
 //!
 //! # What waits for durability
-//! Requests and answers of votes, and acknowledgements of entries, leave after the write they speak of; a leader counts its own copy
-//! of an entry only when it is durable. `Append` leaves at once, in parallel to the leader's own write (10.2.1).
+//! Vote requests, vote replies and acknowledgements of entries are sent only after the write that they
+//! report. A leader counts its own copy of an entry only when it is durable. `Append` is sent at once, in
+//! parallel with the leader's own write (10.2.1).
 
 mod append;
 mod commit;
@@ -77,20 +85,20 @@ use transfer::Transfer;
 use witness::{Holdings, Witnessing};
 use writes::Writes;
 
-/// What a replica is at the moment.
+/// A replica's current role.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
-    /// It takes entries from a leader, or waits for one.
+    /// Accepts entries from a leader, or waits for one.
     Follower,
-    /// It asks whether it could win an election (9.6). Its term is unchanged.
+    /// Asks whether it could win an election (pre-vote, 9.6). Its term is unchanged.
     PreCandidate,
-    /// It stands for election in its term.
+    /// Campaigns in its term.
     Candidate,
-    /// It leads its term.
+    /// Leads its term.
     Leader,
 }
 
-/// No peer may speak of a term, slot or offset beyond this: so numbers can be added to without overflow.
+/// The limit on any term, slot or offset in a peer's message, so that additions cannot overflow.
 const NUMBER_MAX: u64 = 1 << 62;
 
 /// One replica of one group.
@@ -98,13 +106,14 @@ const NUMBER_MAX: u64 = 1 << 62;
 pub struct Raft {
     options: Options,
     me: NodeId,
-    /// The generation of this replica's member id.
+    /// Distinguishes this member from earlier members that had the same position (`me`).
     generation: u32,
     /// See `Entry::memory_mib_max`.
     memory_mib_max: u32,
     /// See `ProtocolExt::trim_log`.
     trimmed: Slot,
-    /// The next snapshot logs the floor even if it stays. After a start, the log on disk may still hold entries below it.
+    /// The next snapshot logs the compaction point even if it has not moved. After a start, the log on disk
+    /// may still hold entries below it.
     owes_compaction: bool,
     cluster: ClusterId,
     configurations: Configurations,
@@ -112,71 +121,77 @@ pub struct Raft {
     /// The time of the last call.
     now: Instant,
 
-    /// Rises. Persistent, as is `vote`: a record is written in the step that changes it.
+    /// Only increases. It is persistent, like `vote`: the step that changes either also writes a record.
     term: Term,
-    /// Whom this replica voted for in `term`.
+    /// The candidate that this replica voted for in `term`.
     vote: Option<NodeId>,
     role: Role,
-    /// Who leads `term`. Invariant: this replica exactly while `role` is `Leader`.
+    /// The leader of `term`. Invariant: it is this replica exactly while `role` is `Leader`.
     leader: Option<NodeId>,
-    /// Who granted the vote or trial vote that `role` asks for.
+    /// The voters that have granted the current vote or pre-vote.
     votes: NodeSet,
-    /// Elections stood in since the start.
+    /// How many elections this replica has campaigned in since its start.
     elections: u64,
-    /// Why there was no leader last, or an election. For operators: nothing is decided by it.
+    /// Why the leader was last lost, or an election held. It only informs operators.
     cause: Cause,
 
     log: LogCache,
     writes: Writes,
-    /// Invariant: at most `log_cache.last()`. Rises.
+    /// Only increases. Invariant: at most `log.last()`.
     commit: Slot,
-    /// What the store was handed. Behind `commit` only while what is between has to be fetched from disk.
+    /// The last slot handed to the store. It lags `commit` only while the entries in between must be read
+    /// from disk.
     delivered: Slot,
     catch_up: CatchUp,
-    /// What the store has applied, as far as this core decided it. Invariant: `applied <= delivered <= commit`.
+    /// The last slot that the store has applied, capped at `commit`. Invariant:
+    /// `applied <= delivered <= commit`.
     applied: Slot,
-    /// The own log agrees with the log of `term`'s leader up to here. Invariant: `commit <= verified <= last`.
+    /// The local log is known to match that of `term`'s leader up to this slot. Invariant:
+    /// `commit <= verified <= last`.
     verified: Slot,
-    /// The log on disk does not fit the snapshot that this life began with: a reset must be written before anything else.
+    /// The log on disk does not match the snapshot from which this replica started, so a reset must be
+    /// written before anything else.
     owes_reset: bool,
-    /// The leader's last heartbeat said that this replica has acknowledged the log up to here.
+    /// According to the leader's last heartbeat, this replica has acknowledged the log up to this slot.
     credited: Slot,
-    /// In this term the own log lacked acknowledged entries up to this slot; zero if that never happened.
+    /// A term in which the local log lacked acknowledged entries, and the last such slot. Zero if that has
+    /// never happened.
     lacked: (Term, Slot),
 
-    /// Running while not leader: the leader has been silent for too long.
+    /// When the election timer expires. It runs while this replica does not lead.
     election_at: Instant,
-    /// The time-out drawn last.
+    /// The current randomised election timeout.
     election_timeout: Duration,
-    /// The configured `Options::election_min`. No promise is longer, because a restart knows no other duration.
+    /// The configured `Options::election_min`. No lease promise is longer, because a restarted replica knows
+    /// no other duration.
     promise_max: Duration,
-    /// When the present leader was heard last.
+    /// When the current leader was last heard from.
     heard: Option<Instant>,
-    /// Running while leader.
+    /// When the next heartbeat is due. The timer runs while this replica leads.
     heartbeat_at: Instant,
     deferred: Option<deferral::Deferred>,
 
-    /// Followers, while leader; empty otherwise. In rising order of their ids.
+    /// The followers in ascending order of id, while this replica leads. Otherwise empty.
     peers: Vec<Progress>,
     /// At the leader: a change of the voters that is not in the log yet.
     request: Option<Box<membership::Request>>,
-    /// Running while `peers` includes removed members.
+    /// While `peers` includes removed members: when they are dropped.
     departure_ends: Option<Instant>,
     witnessing: Witnessing,
-    /// Present exactly at a witness.
+    /// `Some` exactly if this replica is a witness.
     holdings: Option<Box<Holdings>>,
-    /// A heartbeat is due at the end of the burst.
+    /// A heartbeat is due at the end of the turn.
     beat: bool,
-    /// Matched or durable slots moved in this burst.
+    /// A matched or durable slot has moved in this turn, so the commit index must be recomputed.
     recount: bool,
     next_job: JobId,
     reads: Reads,
     transfer: Transfer,
-    /// The newest round of confirmation of the present leader that was answered.
+    /// The newest read confirmation round of the current leader that this replica has answered.
     round_echoed: u64,
-    /// What the present leader is to be told at the end of the burst.
+    /// The acknowledgement to send the current leader at the end of the turn.
     acknowledgement: Option<Acknowledgement>,
-    /// A leader's snapshot on its way in.
+    /// The snapshot that is being received from a leader.
     staging: Option<Staging>,
 
     /// The other nodes with a live link. `None` until the host allows quiescence.
@@ -193,7 +208,7 @@ impl Protocol for Raft {
 
     fn step(&mut self, now: Instant, input: Input<Message>, out: &mut Outbox) {
         self.now = now;
-        self.pay_reset(out);
+        self.write_owed_reset(out);
         match input {
             Input::Request { batch, .. } if batch.origin.node == OPERATOR => {
                 self.reconfigure(batch, out);
@@ -222,13 +237,14 @@ impl Protocol for Raft {
             Input::Snapshotted { slot, bytes } => self.snapshotted(now, slot, bytes, out),
             Input::Installed { slot, term, stamp, meta, .. } => {
                 self.installed(Mark { slot, term, stamp }, &meta.members, out);
-                // Its configuration may give a replica without a leader a reason to campaign.
+                // The snapshot's configuration may give a replica without a leader a reason to campaign.
                 self.wake(now);
             }
             Input::Rewound { slot, next } => self.rewound(slot, next, out),
             // A leader is trusted, and sends whole snapshots.
             Input::Wanted { .. } | Input::Poisoned { .. } => (),
-            // A leader is trusted here, and its stamps are.
+            // Only Byzantine-tolerant protocols need these. Raft trusts its leader and the leader's
+            // timestamps.
             Input::Request { .. } | Input::Clock { .. } | Input::Digested { .. } => (),
             Input::Lost { peer } => {
                 self.note_reconnection(now, peer);
@@ -250,7 +266,7 @@ impl Protocol for Raft {
 
     fn settle(&mut self, now: Instant, out: &mut Outbox) {
         self.now = now;
-        self.pay_reset(out);
+        self.write_owed_reset(out);
         self.acknowledge(out);
         if self.role == Role::Leader {
             self.count(out);
@@ -261,7 +277,7 @@ impl Protocol for Raft {
             self.begin_round();
             self.review_idleness(now);
             self.replicate(now, out);
-            // Of a group of one, nobody has to confirm the round that has just begun.
+            // In a group of one, the round that has just begun needs no confirmation from others.
             self.confirm_rounds(out);
             self.hand_over(now, out);
         } else {
@@ -303,7 +319,7 @@ impl Protocol for Raft {
 }
 
 impl Raft {
-    /// Takes a peer's message: terms first (3.3), then by kind.
+    /// Handles a peer's message: first its term (3.3), then its content.
     fn receive(&mut self, now: Instant, from: NodeId, mut message: Message, out: &mut Outbox) {
         if self.awaits_welcome(&message) {
             return;
@@ -389,17 +405,18 @@ impl Raft {
         }
     }
 
-    /// "If RPC request or response contains term T > currentTerm: set currentTerm = T, convert to follower" (3.3); but a trial
-    /// vote speaks of a term that nobody has entered (9.6), and a disruptive candidate is not believed (4.2.3).
+    /// Whether a message's higher term is adopted: "If RPC request or response contains term T > currentTerm:
+    /// set currentTerm = T, convert to follower" (3.3). But a pre-vote names a term that no replica has
+    /// entered (9.6), and a disruptive candidate is ignored (4.2.3).
     fn believes_term(&self, now: Instant, message: &Message) -> bool {
         match message {
             Message::Vote { pre: true, .. } | Message::VoteReply { pre: true, granted: true, .. } => false,
-            Message::Vote { transfer: false, .. } => !self.is_loyal(now),
+            Message::Vote { transfer: false, .. } => !self.ignores_candidates(now),
             _ => true,
         }
     }
 
-    /// A later term has begun, somewhere or here.
+    /// Enters a later term as a follower, and logs it.
     fn enter_term(&mut self, now: Instant, term: Term, vote: Option<NodeId>, out: &mut Outbox) {
         assert!(self.term < term);
         self.term = term;
@@ -409,7 +426,7 @@ impl Raft {
         self.follow(now, None, out);
     }
 
-    /// Ceases to lead or to stand, if it does; `leader` leads as far as is known.
+    /// Becomes a follower of `leader`, or of no known leader.
     fn follow(&mut self, now: Instant, leader: Option<NodeId>, out: &mut Outbox) {
         assert_ne!(leader, Some(self.me));
         if self.role == Role::Leader {
@@ -419,7 +436,7 @@ impl Raft {
             self.request = None;
             self.departure_ends = None;
             self.renewal = None;
-            self.transfer.cease();
+            self.transfer.stop_leading();
             self.beat = false;
         }
         self.role = Role::Follower;
@@ -437,17 +454,18 @@ impl Raft {
         self.credited = Slot::ZERO;
         self.staging = None;
         self.acknowledgement = None;
-        // What was asked of another leader will not be answered, or would be answered by one that does not lead.
+        // The previous leader will not answer the pending read requests, or would answer although it no
+        // longer leads.
         self.refuse_asked(out);
     }
 
-    /// Term and vote are written before anything that speaks of them leaves (3.8).
+    /// Logs the term and vote. They must be durable before any message that reports them is sent (3.8).
     fn save_vote(&mut self, out: &mut Outbox) {
         let ticket = out.append(Record::Vote { group: out.group(), term: self.term, vote: self.vote });
         self.writes.vote(ticket);
     }
 
-    /// Appends to the own log.
+    /// Appends an entry to the local log.
     fn append(&mut self, entry: Entry, out: &mut Outbox) {
         let slot = entry.slot;
         let ticket = out.append(Record::Entry { group: out.group(), entry: entry.clone() });
@@ -483,7 +501,7 @@ impl Raft {
             out.refuse(Refused::Batch(batch), why);
             return;
         }
-        // A batch without commands and without an origin carries the stamp alone.
+        // A batch without commands or a submitter only carries a timestamp.
         let is_empty = batch == Batch::default();
         let kind = if is_empty { EntryKind::Empty } else { EntryKind::Batch };
         let Batch { origin, sequence, min_pending, body, .. } = batch;
@@ -518,17 +536,18 @@ impl Raft {
                 if self.leader.is_some() && now < self.pacing.excused_until {
                     self.election_at = self.pacing.excused_until.after(self.election_timeout);
                 } else if !self.defer_election(now) && !self.park(now, out) {
-                    self.stand(now, out);
+                    self.start_election(now, out);
                 }
             }
             Role::Leader | Role::Follower | Role::PreCandidate | Role::Candidate => (),
         }
     }
 
-    /// The link to `peer` came up anew: asks what has arrived, and repeats the questions that are still open.
+    /// Handles a re-established connection to `peer`: asks how much has arrived, and repeats the open
+    /// requests.
     fn lost(&mut self, peer: NodeId, out: &mut Outbox) {
         match self.role {
-            Role::Leader => self.ask_anew(peer),
+            Role::Leader => self.reprobe(peer),
             Role::Follower if self.leader == Some(peer) => self.repeat_question(out),
             Role::Candidate if self.members().contains(peer) => self.request_vote(peer, out),
             Role::Follower | Role::PreCandidate | Role::Candidate => (),
@@ -538,13 +557,15 @@ impl Raft {
     fn fetched(&mut self, now: Instant, job: JobId, found: Fetched, out: &mut Outbox) {
         if self.catch_up.job == Some(job) {
             self.catch_up.job = None;
-            // What is gone was overtaken by a leader's snapshot; else it is asked for again when the burst ends.
+            // Missing entries were superseded by a leader's snapshot. Any that are still needed are requested
+            // again at the end of the turn.
             if let Fetched::Entries(entries) = found {
                 self.deliver_fetched(entries, out);
             }
             return;
         }
-        // Whoever it was for may be forgotten: this replica no longer leads, or the errand was taken back.
+        // No follower may be waiting any more, because this replica no longer leads or the read was
+        // cancelled.
         let Some(peer) = self.peers.iter().position(|p| p.fetch == Some(job)) else { return };
         self.peers[peer].fetch = None;
         match found {
@@ -556,8 +577,9 @@ impl Raft {
         }
     }
 
-    /// Entries that are applied and durable may leave memory, beyond what is kept for followers a little behind; those that are durable
-    /// only, beyond a larger bound: they come back from disk.
+    /// Evicts entries from memory. Applied and durable entries go once they exceed the cache for slightly
+    /// lagging followers. Durable but unapplied entries go beyond a larger limit, and are read back from
+    /// disk.
     fn evict(&mut self) {
         let Options { cache_entries_max, cache_bytes_max, .. } = self.options;
         let Options { unapplied_entries_max, unapplied_bytes_max, .. } = self.options;
@@ -576,7 +598,7 @@ impl Raft {
     }
 
     fn note_applied(&mut self, slot: Slot) {
-        // The store may have loaded a leader's snapshot of which this core has not been told.
+        // The store may have loaded a leader's snapshot that has not been reported to this core yet.
         self.applied = self.applied.max(slot.min(self.commit));
         self.delivered = self.delivered.max(self.applied);
     }
@@ -591,7 +613,7 @@ impl Raft {
     }
 }
 
-/// The term that a message speaks of.
+/// The term that a message carries.
 fn term_of(message: &Message) -> Term {
     match message {
         Message::Vote { term, .. }
@@ -610,7 +632,7 @@ fn term_of(message: &Message) -> Term {
     }
 }
 
-/// Whether every number that is added to is small enough for it.
+/// Whether the message's numbers are small enough that additions cannot overflow.
 fn is_sane(message: &Message) -> bool {
     let numbers = match message {
         Message::Append { prev_slot, entries, .. } => [prev_slot.0, entries.len() as u64, 0],

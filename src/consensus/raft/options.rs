@@ -1,59 +1,65 @@
-//! What a Raft group can be tuned by, with what each knob costs.
+//! The tuning options of a Raft group, with the cost of each.
 
 use std::time::Duration;
 
-/// Times and limits of a group. Time-outs must obey `heartbeat < election_min < election_max` (thesis 3.9).
+/// The timeouts and limits of a group. They must satisfy `heartbeat < election_min < election_max` (thesis
+/// 3.9).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// The shortest silence of a leader after which a follower stands for election.
+    /// The minimum time without a message from the leader after which a follower campaigns.
     pub election_min: Duration,
-    /// The longest; each time-out is drawn between the two, so that split votes are rare (thesis 3.4).
+    /// The maximum of that time. Each timeout is drawn between the two, so that split votes are rare (thesis
+    /// 3.4).
     pub election_max: Duration,
-    /// How often a leader speaks although it has nothing to say.
+    /// The interval between a leader's heartbeats.
     pub heartbeat: Duration,
-    /// Most entries (batches) in one append.
+    /// The maximum number of entries (batches) in one append.
     pub max_log_entries_per_append: usize,
-    /// Most bytes of bodies in one append, but at least one entry.
+    /// The maximum size of the bodies in one append. A single entry may exceed it.
     pub append_bytes_max: usize,
-    /// Most appends with entries on their way to one follower.
+    /// The maximum number of non-empty appends in flight to one follower.
     pub window_appends_max: usize,
-    /// Most bytes of bodies on their way to one follower, but at least one append.
+    /// The maximum size of the bodies in flight to one follower. One append is always allowed.
     pub window_bytes_max: usize,
-    /// Applied entries that stay in memory for followers a little behind; costs that many heads.
+    /// How many applied entries stay in memory for slightly lagging followers. Costs that many entry headers.
     pub cache_entries_max: usize,
-    /// Their most bytes of bodies; costs that much memory.
+    /// The maximum size of those entries' bodies. Costs that much memory.
     pub cache_bytes_max: usize,
-    /// Entries that stay in memory although they are not applied; further ones are on disk only until their turn comes. Costs that many
-    /// heads.
+    /// How many unapplied entries stay in memory. Any others are read from disk when they are due. Costs that
+    /// many entry headers.
     pub unapplied_entries_max: usize,
-    /// Their most bytes of bodies; costs that much memory when the store is slow, or after a start.
+    /// The maximum size of those entries' bodies. Costs that much memory while the state machine is slow, or
+    /// after a start.
     pub unapplied_bytes_max: usize,
-    /// Most decided entries that are fetched from disk at a time; two times as many are on their way to the store.
+    /// The maximum number of committed entries in one disk read. Twice as many may be on their way to the
+    /// state machine.
     pub catch_up_entries_max: usize,
-    /// Their most bytes of bodies, but at least one entry.
+    /// The maximum size of the bodies in one such read. At least one entry is always read.
     pub catch_up_bytes_max: usize,
-    /// Entries below a snapshot that stay in the log for slow followers; costs that much disk. At least 1, so that recovery sees
-    /// whether the log agrees with the snapshot.
+    /// How many entries below a snapshot stay in the log for slow followers. Costs that much disk. At least
+    /// 1, so that recovery can check that the log matches the snapshot.
     pub trailing_entries: u64,
-    /// Most bytes of one piece of a snapshot.
+    /// The maximum size of a snapshot chunk.
     pub chunk_bytes_max: usize,
-    /// Most bytes of pieces on their way to one follower.
+    /// The maximum size of the chunks in flight to one follower.
     pub chunk_window_bytes_max: u64,
-    /// Bytes of pieces on their way to all followers from which on a follower gets another only when it has none on its way. So there
-    /// are at most as many, and a piece for each follower.
+    /// Once this many bytes of chunks are in flight to all followers together, a follower gets another chunk
+    /// only if it has none in flight. So the total is at most this plus one chunk per follower.
     pub in_flight_chunk_bytes_max: u64,
-    /// Most entries above the commit index before proposals are refused.
+    /// The maximum number of entries above the commit index. Further proposals are refused.
     pub uncommitted_entries_max: u64,
-    /// Most reads that wait for a read index, the followers' among them.
+    /// The maximum number of reads that wait for a read index, including those of followers.
     pub reads_max: usize,
-    /// Most rounds of confirmation under way; reads that come meanwhile share the next.
+    /// The maximum number of read confirmation rounds in flight. Reads that arrive in the meantime share the
+    /// next round.
     pub read_rounds_max: usize,
     /// Ask whether an election could be won before raising the term (thesis 9.6).
     pub pre_vote: bool,
     /// A leader that hears from no majority within `election_max` steps down (thesis 6.2), and a node that hears its leader
     /// ignores other candidates (thesis 4.2.3).
     pub check_quorum: bool,
-    /// The bytes of entries at which a witness asks the leader to refuse writes; costs that much disk, and the entries then in flight.
+    /// The size of stored entries at which a witness asks the leader to refuse writes. Costs that much disk,
+    /// plus the entries then in flight.
     pub witness_bytes_max: u64,
 }
 
@@ -92,7 +98,8 @@ impl Options {
     pub(crate) fn set_election_timeout(&mut self, min: Duration) {
         (self.election_min, self.election_max) = (min, 2 * min);
     }
-    /// Panics when the options contradict each other. `config` says it more kindly before.
+    /// Panics if the options contradict each other. `config` has already reported such errors with better
+    /// messages.
     pub fn check(&self) {
         assert!(self.heartbeat < self.election_min, "a heartbeat must come before a follower loses patience");
         assert!(self.election_min < self.election_max, "time-outs are drawn between two different times");

@@ -1,13 +1,16 @@
-//! Timeouts of a group that shares its node with thousands of others. Before the first `Input::Links` they are the configured ones.
+//! Adapts Raft's timeouts for a group that shares its node with thousands of others. A peer is *linked* while
+//! this node has a live connection to it, as reported by `Input::Links`. Before the first such input, the
+//! timeouts are the configured ones.
 //!
 //! Afterwards they are:
 //!
-//! - First campaign of an idle group: `election_min` plus up to 4 × `election_max`.
-//! - The same while a request waits: the usual election timeout.
-//! - Later campaigns, and a follower's wait for its leader: doubles with each election, up to 16 times the usual; resets after 32 ×
-//!   `election_max` without one.
-//! - A leader with a linked majority but no answers steps down: at least 8 × `election_max`.
-//! - An idle leader's heartbeats while no follower answers: half the time since the last answer, up to 4 × `election_max`.
+//! - The first campaign of an idle group starts after `election_min` plus up to 4 × `election_max`.
+//! - While a request waits, it starts after the usual election timeout.
+//! - For later campaigns, and for a follower's wait for its leader, the timeout doubles with each election,
+//!   up to 16 times the usual. It resets after 32 × `election_max` without an election.
+//! - A leader with a linked majority but no answers steps down after at least 8 × `election_max`.
+//! - While no follower answers, an idle leader's heartbeat interval is half the time since the last answer,
+//!   up to 4 × `election_max`.
 
 use super::Raft;
 use crate::leadership::{self, Preference};
@@ -21,25 +24,26 @@ impl Raft {
     #[inline]
     pub(super) fn restart_election_timer(&mut self, now: Instant) {
         let factor = self.pacing.factor(now);
-        let timeout = self.election_timeout + self.reluctance();
+        let timeout = self.election_timeout + self.ineligibility_delay();
         self.election_at = now.after(if factor == 1 { timeout } else { timeout * factor });
         self.pacing.is_deferred = false;
     }
 
-    /// The head start that a replica gives the others if it would not keep leadership.
+    /// The extra election delay of a replica that is not eligible to lead, which gives the others a head
+    /// start.
     #[inline]
-    fn reluctance(&self) -> Duration {
+    fn ineligibility_delay(&self) -> Duration {
         if self.transfer.is_eligible() { Duration::ZERO } else { self.options.election_max }
     }
 
-    /// An election begins, here or elsewhere.
+    /// Lengthens the timeouts because this or another replica has begun an election.
     pub(super) fn back_off(&mut self, now: Instant) {
         if self.linked.is_some() {
             self.pacing.back_off(now, &self.options);
         }
     }
 
-    /// The leader may be slow to answer, because the same event wakes its other groups.
+    /// Allows for a slow answer from the leader, because the same event wakes its other groups.
     pub(super) fn expect_load(&mut self, now: Instant) {
         if self.linked.is_some() {
             self.pacing.expect_load(now, &self.options);
@@ -56,18 +60,19 @@ impl Raft {
             _ => Preference::Nobody,
         };
         let delay = self.pacing.defer(preference, self.election_timeout, &self.options, &mut self.prng);
-        let at = now.after(delay + self.reluctance());
+        let at = now.after(delay + self.ineligibility_delay());
         self.election_at = if may_postpone { at } else { self.election_at.min(at) };
     }
 
-    /// A request waits, so the group no longer defers to others.
+    /// Brings a deferred election forward because a request is waiting.
     pub(super) fn hasten_election(&mut self, now: Instant) {
         if std::mem::take(&mut self.pacing.is_deferred) {
             self.election_at = self.election_at.min(now.after(self.election_timeout));
         }
     }
 
-    /// This replica has granted a pre-vote. Campaigning right after that would split the vote.
+    /// Delays this replica's campaign after it has granted a pre-vote, because campaigning right away would
+    /// split the vote.
     pub(super) fn yield_to_candidate(&mut self, now: Instant) {
         // Only once: a candidate that can never win must not hold this replica back for good.
         if std::mem::take(&mut self.pacing.is_deferred) {

@@ -31,7 +31,8 @@ impl Raft {
         self.placement.is_pinned(self.term)
     }
 
-    /// Ends the burst at the preferred member: runs the wait, and asks the leader for a transfer when it is over.
+    /// At the end of the preferred member's turn, runs its wait, and asks the leader for a transfer when the
+    /// wait is over.
     pub(super) fn claim_leadership(&mut self, now: Instant, out: &mut Outbox) {
         if self.placement.preferred() != Some(self.me) {
             return;
@@ -56,16 +57,17 @@ impl Raft {
 
     pub(super) fn on_claim(&mut self, now: Instant, from: NodeId) {
         if self.placement.preferred() == Some(from) && !self.is_pinned() && !self.transfer.is_under_way() {
-            self.wish(now, Some(from), false);
+            self.request_transfer(now, Some(from), false);
         }
     }
 
-    /// An operator who names the present leader pins it.
+    /// Starts a transfer that an operator has requested. Naming the current leader pins it, so that it
+    /// ignores claims.
     pub(super) fn transfer_for_operator(&mut self, now: Instant, to: Option<NodeId>) {
         if self.role == Role::Leader && to == Some(self.me) {
             self.placement.pin(self.term);
         }
-        self.wish(now, to, true);
+        self.request_transfer(now, to, true);
     }
 
     pub(super) fn on_appoint(&mut self, now: Instant, from: NodeId, term: Term, out: &mut Outbox) {

@@ -1,4 +1,4 @@
-//! What a leader knows of one follower, and what it has on its way to it.
+//! A Raft leader's record of one follower: how much of the log the follower has, and what is in flight to it.
 
 use super::shipping::Shipping;
 use quorate_core::base::canary::{self, Canary};
@@ -9,67 +9,71 @@ use std::hash::{Hash, Hasher};
 /// How entries reach a follower.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// It is not known where the logs agree: one empty append at a time asks, until one matches.
+    /// The point at which the logs match is unknown. The leader sends one empty append at a time until one
+    /// matches.
     Probe {
-        /// The question is under way; a heartbeat repeats it.
+        /// A probe is in flight. Each heartbeat repeats it.
         asked: bool,
     },
     /// Entries are sent before earlier ones are acknowledged (thesis 10.2.1), within a window.
     Replicate,
-    /// The entries it needs have left the log: a snapshot goes over in pieces (thesis 5).
+    /// The entries that the follower needs are compacted, so it gets a snapshot in chunks (thesis 5).
     Snapshot(Shipping),
 }
 
-/// What stays in the log for a follower that takes a snapshot.
+/// The part of the log that is retained for a follower that receives a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Kept {
+pub struct Retention {
     /// All entries above this slot are retained.
     pub above: Slot,
-    /// For as long as the log has not grown to this, by the count of `LogCache::grown`.
+    /// The retention ends when `LogCache::grown` exceeds this.
     pub until: u64,
 }
 
 /// The leader's view of one follower's replication progress.
 #[derive(Clone, Debug)]
 pub struct Progress {
-    /// The follower's id.
     pub id: NodeId,
-    /// The log is known to agree, durably, up to here. It falls only when the follower reports a loss (`loss`).
+    /// The follower's log is known to match, durably, up to this slot. It decreases only when the follower
+    /// reports a loss (`loss`).
     pub matched: Slot,
     /// The next entry to send. Invariant: `matched < next <= last + 1`.
     pub next: Slot,
     /// How the leader is replicating to this follower.
     pub mode: Mode,
-    /// Appends with entries that are not acknowledged: their last slot and bytes. Invariant: slots rise; above `matched`.
+    /// The last slot and size of each unacknowledged, non-empty append. Invariant: the slots ascend and are
+    /// above `matched`.
     inflight: VecDeque<(Slot, usize)>,
-    /// Sum of their bytes.
+    /// The sum of those sizes.
     inflight_bytes: usize,
     /// The follower has refused an append, so only an acknowledgement of the probed slot ends the probe. A lower one may be late.
     pub(super) has_refused: bool,
-    /// Entries or a piece that were asked from disk for it.
+    /// The running disk read of entries or of a snapshot chunk for this follower.
     pub fetch: Option<JobId>,
     /// When the follower last replied.
     pub heard: Instant,
-    /// The newest round of confirmation that it echoed (thesis 6.4).
+    /// The newest read confirmation round that the follower has echoed (thesis 6.4).
     pub round: u64,
-    /// The newest round that was sent to it.
+    /// The newest round that was sent to the follower.
     pub round_sent: u64,
-    /// The newest commit index that was sent to it.
+    /// The newest commit index that was sent to the follower.
     pub commit_sent: Slot,
-    /// While it takes a snapshot, and until it has come up to the log's end: what it will need next stays in the log.
-    pub keeps: Option<Kept>,
-    /// It waits for the commit index to reach this slot: its clients or its reads do.
+    /// The entries retained for the follower while it receives a snapshot, and until it has caught up.
+    pub keeps: Option<Retention>,
+    /// The follower's clients or reads are waiting for the commit index to reach this slot.
     pub wanted: Slot,
-    /// It has no state machine, and so gets markers instead of snapshots.
+    /// The follower has no state machine, and so gets markers (snapshots without content) instead of
+    /// snapshots.
     pub is_witness: bool,
     /// The last marker sent to a witness, and when.
     pub marked: (Slot, Instant),
-    /// The witness has reported that it is at its limit.
+    /// The witness has reported that it has reached its storage limit.
     pub is_full: bool,
 }
 
 impl Progress {
-    /// At the start of a term: optimistic, as the thesis has it (3.5, nextIndex starts just after the leader's last entry).
+    /// The optimistic progress at the start of a term (thesis 3.5: nextIndex starts just after the leader's
+    /// last entry).
     pub fn new(id: NodeId, next: Slot, now: Instant) -> Progress {
         Progress {
             id,
@@ -97,7 +101,7 @@ impl Progress {
         Progress { mode: Mode::Probe { asked: false }, ..Progress::new(id, next, now) }
     }
 
-    /// It has answered, and knows of that round.
+    /// Records a reply from the follower that echoes `round`.
     pub fn hears(&mut self, now: Instant, round: u64) {
         self.heard = now;
         if round <= self.round_sent {
@@ -105,12 +109,12 @@ impl Progress {
         }
     }
 
-    /// Whether it waits for news of a commit index that rose to `commit`.
+    /// Whether the follower is waiting to learn that the commit index has risen to `commit`.
     pub fn awaits_commit(&self, commit: Slot) -> bool {
         self.commit_sent < self.wanted && self.commit_sent < commit
     }
 
-    /// Appends under way.
+    /// The number of appends in flight.
     pub fn inflight(&self) -> usize {
         self.inflight.len()
     }
@@ -120,7 +124,7 @@ impl Progress {
         self.inflight.len() < appends_max && self.inflight_bytes < bytes_max
     }
 
-    /// An append that ends at `last` has been sent.
+    /// Records a sent append that ends at `last`.
     pub fn sent(&mut self, last: Slot, bytes: usize) {
         assert!(self.next <= last);
         assert_eq!(self.mode, Mode::Replicate);
@@ -129,7 +133,8 @@ impl Progress {
         self.inflight_bytes += bytes;
     }
 
-    /// The follower's log agrees, durably, up to `slot`. Late answers say less than is known: both indexes only rise.
+    /// Records that the follower's log matches, durably, up to `slot`. A late reply never lowers `matched` or
+    /// `next`.
     pub fn acknowledged(&mut self, slot: Slot) {
         self.matched = if canary::on(Canary::MatchFalls) { slot } else { self.matched.max(slot) };
         if !canary::on(Canary::NextBelowMatch) {
@@ -140,20 +145,22 @@ impl Progress {
         }
     }
 
-    /// What must stay in the log for it, when all below `up_to` could leave: the last slot that it does not need. It must be heard, and
-    /// what it needs must not have become dearer than another snapshot.
+    /// Returns the slot above which the log must be retained for this follower, if it could otherwise be
+    /// compacted up to `up_to`. Retention ends if the follower is silent, or if the retained entries have
+    /// become more expensive than another snapshot.
     pub fn needs_above(&mut self, up_to: Slot, grown: u64, is_heard: bool) -> Option<Slot> {
         self.keeps = self.keeps.filter(|kept| is_heard && grown <= kept.until && self.matched < up_to);
         self.keeps.map(|kept| kept.above.max(self.matched))
     }
 
-    /// Sends whatever it can get, from `next` on.
+    /// Switches to pipelined replication from `next` on.
     pub fn replicate(&mut self) {
         self.mode = Mode::Replicate;
         self.has_refused = false;
     }
 
-    /// What is on its way may be lost or does not fit: asks whether the logs agree just before `next`.
+    /// Switches to probing whether the logs match just before `next`, because the appends in flight may be
+    /// lost or may not match.
     pub fn probe(&mut self, next: Slot) {
         assert!(self.matched < next);
         self.next = next;
@@ -161,14 +168,15 @@ impl Progress {
         self.forget_inflight();
     }
 
-    /// Sends a snapshot instead.
+    /// Switches to sending a snapshot.
     pub fn ship(&mut self, now: Instant) {
         self.mode = Mode::Snapshot(Shipping::new(now));
         self.fetch = None;
         self.forget_inflight();
     }
 
-    /// The snapshot has arrived, or the log reaches back far enough: entries go on from what is known to agree.
+    /// Resumes replication after `matched`, because the snapshot has arrived or the log reaches back far
+    /// enough.
     pub fn shipped(&mut self) {
         assert!(matches!(self.mode, Mode::Snapshot(_)));
         self.next = self.matched.next();
@@ -181,7 +189,7 @@ impl Progress {
         self.inflight.shrink_to_fit();
     }
 
-    /// Everything but times and names of errands.
+    /// Hashes everything except times and job ids, for the model checker.
     pub fn hash_state(&self, to: &mut impl Hasher) {
         let mode = match &self.mode {
             Mode::Probe { asked } => (0, u64::from(*asked), self.has_refused.into()),

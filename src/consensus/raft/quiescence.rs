@@ -1,24 +1,32 @@
-//! An idle group stops its timers and sends nothing. The host's link monitoring (`Input::Links`) replaces the heartbeats.
+//! Quiescence in Raft: an idle group stops its timers and sends nothing. The node's monitoring of its
+//! connections (`Input::Links`) replaces the heartbeats. A peer is *linked* while this node has a live
+//! connection to it.
 //!
-//! Quiescence never affects safety: an idle leader holds no lease, so a read needs a round of heartbeats. For liveness, every stopped
-//! timer has an event that restarts it, and a replica that wakes without cause only costs a few messages.
+//! Quiescence never affects safety: an idle leader holds no lease, so a read needs a round of heartbeats. For
+//! liveness, every stopped timer has an event that restarts it, and a replica that wakes without cause only
+//! costs a few messages.
 //!
-//! A leader is *idle* when it has a linked majority, has committed its whole log, and has no read or transfer pending. At each heartbeat it
-//! sends `Quiesce` to every linked follower that has the whole log. The follower stops its election timer and answers `Quiesced`. The
-//! leader stops its own timer when all linked followers have answered. Each event is followed by its effect:
+//! A leader is *idle* when it has a linked majority, has committed its whole log, and has no read or transfer
+//! pending. At each heartbeat it sends `Quiesce` to every linked follower that has the whole log. The
+//! follower stops its election timer and answers `Quiesced`. The leader stops its own timer when all linked
+//! followers have answered. These events end quiescence:
 //!
-//! - Proposal, read, `Wake`, `Transfer`, `Drain` or full disk at the leader. The leader resumes heartbeats to all followers.
-//! - Request, `Drain`, any message, or `Lost` of the leader at a follower. The follower restarts its timer and sends the leader `Wake`.
-//! - A follower's message, `Lost` or returning link at the leader. The leader resumes heartbeats to that follower only.
-//! - The leader loses a follower's link. Nothing, while a majority is linked. Otherwise it wakes the others and steps down after
-//!   `election_max`.
-//! - A follower loses the leader's link, or gets a vote request from the leader. The follower forgets the leader and schedules an election.
-//! - A follower with a live leader gets a vote request from another member. It refuses, answers `LeaderAlive`, and checks its leader with
-//!   `Wake`.
+//! - On a proposal, read, `Wake`, `Transfer`, `Drain` or full disk, the leader resumes heartbeats to all
+//!   followers.
+//! - On a request, `Drain`, any message, or `Lost` for the leader, a follower restarts its timer and sends
+//!   the leader `Wake`.
+//! - On a follower's message, `Lost` or returning link, the leader resumes heartbeats to that follower only.
+//! - If the leader loses a follower's link, nothing happens while a majority is linked. Otherwise it wakes
+//!   the others and steps down after `election_max`.
+//! - If a follower loses the leader's link, or gets a vote request from the leader, it forgets the leader and
+//!   schedules an election.
+//! - If a follower with a live leader gets a vote request from another member, it refuses, answers
+//!   `LeaderAlive`, and checks its leader with `Wake`.
 //!
-//! A replica without a leader campaigns at least once. It then stops its timer if it has no linked majority, or if a linked member answered
-//! `LeaderAlive` for a leader that it cannot reach. It campaigns again after a request, after a change of links that leaves it a majority,
-//! or when that member itself asks for votes. A replica that has a linked majority but cannot win keeps campaigning at the longest timeout.
+//! A replica without a leader campaigns at least once. It then stops its timer if it has no linked majority,
+//! or if a linked member answered `LeaderAlive` for a leader that it cannot reach. It campaigns again after a
+//! request, after a change of links that leaves it a majority, or when that member itself asks for votes. A
+//! replica that has a linked majority but cannot win keeps campaigning at the longest timeout.
 
 use super::progress::Mode;
 use super::{Raft, Role};
@@ -35,7 +43,7 @@ const EMPTY_ENTRIES_MAX: usize = 2;
 pub(super) struct Quiescence {
     /// The heartbeat or election timer is stopped.
     is_stopped: bool,
-    /// At the last settle, the timer was stopped and nothing was outstanding.
+    /// At the end of the last turn, the timer was stopped and nothing was outstanding.
     is_quiescent: bool,
     /// The replica stays awake until then, because of a request.
     busy_until: Instant,
@@ -64,12 +72,12 @@ impl Quiescence {
     pub(super) fn has_quiesced(&self, follower: NodeId) -> bool {
         self.quiesced.contains(follower)
     }
-    /// The role, the term or the leader changes.
+    /// Resets the state when the role, the term or the leader changes.
     pub(super) fn reset(&mut self) {
         let Quiescence { busy_until, has_campaigned, .. } = *self;
         *self = Quiescence { busy_until, has_campaigned, ..Quiescence::default() };
     }
-    /// The group has a leader, which may be this replica.
+    /// Notes that the group has a leader, which may be this replica.
     pub(super) fn hear_leader(&mut self) {
         (self.owes_wake, self.has_campaigned, self.proxy) = (false, false, None);
     }
@@ -104,7 +112,7 @@ impl Raft {
         self.restart_election_timer(now);
     }
 
-    /// A client or an operator needs the group.
+    /// Keeps the replica awake because a client or an operator needs the group.
     #[inline]
     pub(super) fn note_request(&mut self, now: Instant) {
         if self.linked.is_none() {
@@ -134,11 +142,14 @@ impl Raft {
         let Message::Vote { term, transfer: false, .. } = *message else { return };
         self.quiescence.proxy.take_if(|proxy| *proxy == from);
         match self.leader {
-            // Its link is up, but it has stepped down or restarted.
+            // The leader's link is up, but it has stepped down or restarted.
             Some(leader) if leader == from && self.term < term => self.lose_leader(now, out),
             // The signal promises a campaign when the leader is lost.
             Some(leader)
-                if leader != from && self.is_loyal(now) && self.may_campaign() && !self.is_witness() =>
+                if leader != from
+                    && self.ignores_candidates(now)
+                    && self.may_campaign()
+                    && !self.is_witness() =>
             {
                 self.signal(from, Signal::LeaderAlive { leader }, out);
             }
@@ -146,7 +157,7 @@ impl Raft {
         }
     }
 
-    /// Messages to `peer` may be lost, and it may have restarted.
+    /// Handles a reconnection to `peer`, which may have missed messages or restarted.
     pub(super) fn note_reconnection(&mut self, now: Instant, peer: NodeId) {
         if self.linked.is_none() || !self.contacts().contains(peer) {
             return;
@@ -226,7 +237,7 @@ impl Raft {
             Signal::Holdings { full } if leads => {
                 self.peers.iter_mut().filter(|p| p.id == from).for_each(|p| p.is_full = full);
             }
-            // It has had its effect on the term.
+            // `Welcome` only raises the term, which has already happened.
             Signal::Welcome { .. } => (),
             Signal::Appoint => self.on_appoint(now, from, term, out),
             Signal::Lease { asked } => self.on_lease(now, from, term, asked, out),
@@ -278,7 +289,7 @@ impl Raft {
         }
     }
 
-    /// `peer` may be running its election timer.
+    /// Resumes heartbeats to `peer`, which may be running its election timer.
     fn resume_heartbeats(&mut self, now: Instant, peer: NodeId) {
         self.heartbeat_at = self.heartbeat_at.min(now.after(self.options.heartbeat));
         if self.quiescence.has_quiesced(peer)
@@ -286,12 +297,13 @@ impl Raft {
         {
             self.quiescence.quiesced.remove(peer);
             self.quiescence.is_quiescent = false;
-            // It was silent by agreement.
+            // The peer's silence was due to quiescence, so it does not count.
             self.peers[index].heard = now;
         }
     }
 
-    /// Serves one follower of an idle leader. False if it is linked and behind, and so needs ordinary replication.
+    /// Asks one follower of an idle leader to quiesce. Returns false if it is linked and behind, and so needs
+    /// ordinary replication.
     pub(super) fn quiesce_follower(&mut self, peer: usize, beat: bool, out: &mut Outbox) -> bool {
         let (id, commit) = (self.peers[peer].id, self.commit);
         if self.quiescence.has_quiesced(id) || !self.is_linked(id) {
@@ -342,7 +354,7 @@ impl Raft {
         self.hear_leader(now);
         self.commit_to(commit, out);
         self.credited = commit;
-        // The leader has no read pending, so these questions or their answers were lost.
+        // The leader has no read pending, so these read-index requests or their replies were lost.
         self.refuse_asked(out);
         if pinned {
             self.placement.pin(term);
@@ -356,7 +368,8 @@ impl Raft {
         if self.linked.is_none() {
             return false;
         }
-        // The leader may take it for quiescent, and no request for votes would correct that.
+        // The leader may believe that this replica is quiescent, and it sends no vote request that would
+        // correct that.
         if let Some(leader) = self.leader.filter(|leader| self.is_linked(*leader) && !self.may_campaign()) {
             self.signal(leader, Signal::Wake, out);
         }
@@ -372,7 +385,7 @@ impl Raft {
         parks
     }
 
-    /// Ends the burst: tells the leader about a wake-up, and frees memory when the replica becomes quiescent.
+    /// Ends the turn: tells the leader about a wake-up, and frees memory when the replica becomes quiescent.
     #[inline]
     pub(super) fn settle_quiescence(&mut self, now: Instant, out: &mut Outbox) {
         if self.linked.is_none() {

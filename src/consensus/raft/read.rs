@@ -1,6 +1,9 @@
-//! Linearizable reads without log entries (thesis 6.4): a leader notes its commit index, makes sure with one round of
-//! heartbeats that it still leads, and lets the read be answered once that index is applied. All reads of a burst share a round.
-//! A follower asks its leader for the index and answers from its own store.
+//! Linearizable reads without log entries: Raft's ReadIndex (thesis 6.4).
+//!
+//! A leader notes its commit index, confirms with one round of heartbeats that it still leads, and lets the
+//! read be answered once that index is applied. All reads of a turn (one batch of inputs) share a round. A
+//! follower asks its leader for the index, in a numbered request called a *question* here, and answers from
+//! its own state machine.
 
 use super::lease::Lease;
 use super::{Raft, Role};
@@ -11,12 +14,12 @@ use quorate_core::wire::raft::{Message, Signal};
 use std::collections::VecDeque;
 use std::hash::{Hash, Hasher};
 
-/// The origin of a read-index request.
+/// The sender of a read-index request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Asker {
-    /// This node: the id of `Input::Read`.
+    /// This node, with the id of `Input::Read`.
     Own(u64),
-    /// A follower: its question's number.
+    /// A follower, with the number of its question.
     Peer(NodeId, u64),
 }
 
@@ -29,18 +32,19 @@ struct Round {
     askers: Vec<Asker>,
 }
 
-/// Reads under way.
+/// The pending reads.
 #[derive(Clone, Debug)]
 pub struct Reads {
-    /// At the leader: they share the next round.
+    /// At the leader: the reads that will share the next round.
     waiting: Vec<Asker>,
-    /// At the leader. Invariant: numbers and slots rise.
+    /// At the leader: the rounds in flight. Invariant: their numbers and slots ascend.
     rounds: VecDeque<Round>,
-    /// The newest round's number. Rises for the life of this core.
+    /// The newest round's number. It only increases, even across terms.
     round: u64,
-    /// At a follower: they share the next question.
+    /// At a follower: the reads that will share the next question.
     fresh: Vec<u64>,
-    /// At a follower: questions under way, and whose they are. Invariant: numbers rise, and ids within.
+    /// At a follower: the questions in flight, each with its reads. Invariant: the numbers ascend, and so do
+    /// the ids within each.
     asked: VecDeque<(u64, Vec<u64>)>,
     /// The newest question's number.
     question: u64,
@@ -50,7 +54,8 @@ pub struct Reads {
 }
 
 impl Reads {
-    /// `first` must differ from life to life: a late answer to an earlier life's question is older than this life's reads.
+    /// `first` is the first question number. It must differ between restarts, because a late answer to a
+    /// question from before the restart would be stale for new reads.
     pub fn new(first: u64) -> Reads {
         Reads {
             waiting: Vec::new(),
@@ -63,7 +68,7 @@ impl Reads {
             lease: Lease::default(),
         }
     }
-    /// The newest round: every append carries it.
+    /// The newest round, which every append carries.
     pub fn round(&self) -> u64 {
         self.round
     }
@@ -142,11 +147,11 @@ impl Raft {
         self.log.term_at(self.commit) == Some(self.term) || canary::on(Canary::ReadBeforeOwnCommit)
     }
 
-    /// Near the end of the burst: one round for all that wait.
+    /// Starts one confirmation round for all waiting reads, near the end of the turn.
     pub(super) fn begin_round(&mut self) {
         let knows_commit = self.knows_commit();
         let reads = &mut self.reads;
-        // These are left if the host has not called `serve_leased`.
+        // Lease reads are still waiting here if the host has not called `serve_leased`.
         reads.lease.release(&mut reads.waiting);
         if canary::on(Canary::ReadJoinsRound)
             && let Some(running) = reads.rounds.back_mut()
@@ -177,7 +182,7 @@ impl Raft {
         match asker {
             Asker::Own(id) => out.read_at(id, slot),
             Asker::Peer(to, id) => {
-                // It will wait until it knows that this slot is committed.
+                // The follower will wait until it knows that this slot is committed.
                 if let Some(peer) = self.peer(to) {
                     self.peers[peer].wanted = self.peers[peer].wanted.max(slot);
                 }
@@ -187,7 +192,8 @@ impl Raft {
         }
     }
 
-    /// Ceasing to lead: nobody can say any more what has been acknowledged.
+    /// Refuses all pending reads when this replica stops leading, because it no longer knows the newest
+    /// commit index.
     pub(super) fn refuse_rounds(&mut self, out: &mut Outbox) {
         let mut waiting = std::mem::take(&mut self.reads.waiting);
         self.reads.lease.release(&mut waiting);
@@ -208,15 +214,15 @@ impl Raft {
     }
 }
 
-/// At a follower, and for both.
+/// The follower's side, and the entry points for all roles.
 impl Raft {
-    /// Reads of this node's clients.
+    /// Starts a read for this node's clients.
     pub(super) fn read(&mut self, id: u64, out: &mut Outbox) {
         self.reads.strict_question = self.reads.question + 1;
         self.queue_read(id, out);
     }
 
-    /// Reads of this node's clients that may rely on the leader's lease.
+    /// Starts a read for this node's clients that may rely on the leader's lease.
     pub(super) fn read_under_lease(&mut self, now: Instant, id: u64, out: &mut Outbox) {
         if self.is_witness() {
             return self.step(now, Input::Read { id }, out);
@@ -242,7 +248,7 @@ impl Raft {
         }
     }
 
-    /// Ends the burst: one question for all its reads.
+    /// At the end of the turn, sends the leader one question for all of the turn's reads.
     pub(super) fn ask(&mut self, out: &mut Outbox) {
         if self.reads.fresh.is_empty() {
             return;
@@ -260,14 +266,15 @@ impl Raft {
         out.send(Target::One(leader), message);
     }
 
-    /// The newest question again: its answer serves the earlier ones too.
+    /// Repeats the newest question. Its answer serves the earlier ones too.
     pub(super) fn repeat_question(&mut self, out: &mut Outbox) {
         if let (Some((id, _)), Some(leader)) = (self.reads.asked.back(), self.leader) {
             out.send(Target::One(leader), Message::ReadIndex { term: self.term, id: *id });
         }
     }
 
-    /// An index that was confirmed after question `id` was asked is also later than all earlier questions.
+    /// Handles the leader's answer. An index confirmed after question `id` was asked is valid for all earlier
+    /// questions too.
     pub(super) fn on_read_index_reply(
         &mut self,
         from: NodeId,
@@ -291,13 +298,13 @@ impl Raft {
                 }
             }
         }
-        // The answer also tells what is committed; what of it is known to agree is decided here (3.5).
+        // The answer is also a commit index, which applies as far as the local log is known to match (3.5).
         if let Some(slot) = slot.filter(|_| term == self.term && self.leader == Some(from)) {
             self.commit_to(slot.min(self.verified), out);
         }
     }
 
-    /// The leader has changed: what was asked of the old one is void.
+    /// Refuses the reads that wait for an answer from the leader, for example because the leader has changed.
     pub(super) fn refuse_asked(&mut self, out: &mut Outbox) {
         let asked = std::mem::take(&mut self.reads.asked);
         let fresh = std::mem::take(&mut self.reads.fresh);

@@ -1,4 +1,5 @@
-//! A start from what was stored (thesis 3.8): the newest durable snapshot, and the records of the log in the order of their writing.
+//! Restarts a Raft replica from its newest durable snapshot and its log records, in the order in which they
+//! were written (thesis 3.8).
 
 use super::commit::CatchUp;
 use super::configuration::Configurations;
@@ -17,16 +18,15 @@ use quorate_core::crypto::ClusterId;
 use quorate_core::wire::members::{Members, Membership};
 use quorate_core::wire::{Entry, Record};
 
-/// What a replica is made of.
+/// The identity and configuration with which a replica starts.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// This replica's id.
     pub me: NodeId,
     /// The group's initial members. A replica that joins later is not among them.
     pub members: NodeSet,
-    /// The protocol's tuning options.
     pub options: Options,
-    /// Must differ from life to life and from replica to replica: time-outs and question numbers are drawn from it.
+    /// Seeds the election timeouts and read request numbers. It must differ between restarts and between
+    /// replicas.
     pub seed: u64,
 }
 
@@ -35,7 +35,8 @@ pub struct Setup {
 pub struct Base {
     /// The cluster that reconfiguration requests must name.
     pub cluster: ClusterId,
-    /// The generation of this replica's member id. A configuration with another one lists an earlier holder of its position.
+    /// Distinguishes this member from earlier holders of its position. A configuration with another
+    /// generation lists one of those.
     pub generation: u32,
     /// A committed membership that a joining replica starts with, at every start. It skips older ones, and does not vote until its log
     /// has reached this one.
@@ -44,15 +45,17 @@ pub struct Base {
     pub snapshot: Members,
 }
 
-/// What the records of a log add up to, told one at a time in the order of their writing: those that were cut or voided later too.
-/// Of entries only what a running core would keep of them stays in memory, however long the log is.
+/// The state that is rebuilt from the log's records. It is given all of them in order, including those that
+/// were later truncated or reset. However long the log is, it keeps only as many entries in memory as a
+/// running core would.
 #[derive(Clone, Debug)]
 pub struct Replay {
     term: Term,
     vote: Option<NodeId>,
-    /// The log as far as it was read. Its floor is what comes before the first entry, with a term as soon as a record tells it.
+    /// The log read so far. Its compaction point is the slot before the first entry, whose term is unknown
+    /// until a record states it.
     log: LogCache,
-    /// The newest record of a floor.
+    /// The compaction point in the newest compaction or marker record.
     compacted: Option<Mark>,
     configurations: Configurations,
     /// The log has a marker, so it is a witness's.
@@ -63,7 +66,6 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Nothing has been read yet.
     pub fn new(options: &Options) -> Replay {
         Replay {
             term: Term::ZERO,
@@ -78,7 +80,7 @@ impl Replay {
         }
     }
 
-    /// Takes the next record.
+    /// Applies the next record.
     pub fn record(&mut self, record: Record) -> Result<(), RecoveryError> {
         match record {
             Record::Vote { term, vote, .. } => {
@@ -117,9 +119,10 @@ impl Replay {
         }
     }
 
-    /// "Cuts every entry at its slot and above, then appends."
+    /// Replays an entry, which first truncates the log at its slot.
     fn entry(&mut self, entry: Entry) -> Result<(), RecoveryError> {
-        // What lay between a floor and the first entry has left the log for a later floor, of which it is yet to be told.
+        // The entries between the compaction point and this first entry were removed by a later compaction,
+        // whose record is still to come.
         let begins = self.is_void() && entry.slot != self.log.last().next();
         if begins || entry.slot <= self.log.compacted().slot {
             self.log.reset(Mark { slot: entry.slot.prev(), ..Mark::ZERO });
@@ -136,13 +139,14 @@ impl Replay {
         Ok(())
     }
 
-    /// Puts the log on top of the newest durable snapshot. True if they agree; else nothing of the log stays, and it owes a reset.
+    /// Joins the log to the newest durable snapshot, and returns whether they match. If not, the whole log is
+    /// discarded, and a reset record must be written.
     fn join(&mut self, snapshot: Mark) -> Result<bool, RecoveryError> {
         if let Some(compacted) = self.compacted.filter(|compacted| snapshot.slot < compacted.slot) {
             return Err(RecoveryError::Snapshot { compacted: compacted.slot, snapshot: snapshot.slot });
         }
         let before = self.log.compacted();
-        // An entry that comes first tells nothing of the term before it.
+        // The log's first entry does not reveal the term of the slot before it.
         let is_known = before.slot == Slot::ZERO
             || self.compacted.is_some_and(|compacted| compacted.slot == before.slot);
         let first = if is_known { before.slot } else { before.slot.next() };
@@ -165,15 +169,16 @@ impl Replay {
 }
 
 impl Raft {
-    /// A replica that has never run.
+    /// Creates a replica that has never run.
     pub fn new(setup: Setup, now: Instant) -> Raft {
         let replay = Replay::new(&setup.options);
         let recovered = Raft::recover(setup, now, Mark::ZERO, replay);
         recovered.expect("nothing has no holes")
     }
 
-    /// A replica as it was when its node went down. `snapshot` is the newest durable one (`Mark::ZERO` if there is none); `replay` was
-    /// told all that the log still holds: what is at and below the snapshot too, since that tells whether the log agrees with it.
+    /// Restores a replica to its state before the shutdown or crash. `snapshot` is the newest durable
+    /// snapshot, or `Mark::ZERO` if there is none. `replay` must have been given the whole log, including the
+    /// entries at and below the snapshot, which show whether the log matches it.
     pub fn recover(
         setup: Setup,
         now: Instant,
@@ -193,9 +198,11 @@ impl Raft {
     ) -> Result<Raft, RecoveryError> {
         // A witness's marker stands for a snapshot.
         let snapshot = replay.compacted.filter(|_| replay.is_witness).unwrap_or(snapshot);
-        // A crash may have come between the snapshot and what the log says of it: what follows in the log is not known to follow it.
+        // The node may have crashed after saving a snapshot but before logging that. The logged entries are
+        // then not known to continue from the snapshot.
         let owes_reset = !replay.join(snapshot)?;
-        // A snapshot may be durable before the term of its last entry: no vote of that term has left then.
+        // A snapshot may become durable before the term of its last entry does. This replica has then sent no
+        // vote in that term.
         if replay.term < snapshot.term {
             (replay.term, replay.vote) = (snapshot.term, None);
         }
@@ -218,7 +225,7 @@ impl Raft {
         let Setup { me, options, seed, .. } = setup;
         options.check();
         let mut prng = Prng::from_seed(seed);
-        // Half of the numbers are left to count on from there.
+        // Clearing the top bit leaves half of the range for counting up.
         let first_question = prng.next_u64() >> 1;
         let Replay { term, vote, log, configurations, is_witness, holdings, .. } = replay;
         let mut raft = Raft {

@@ -1,4 +1,5 @@
-//! Raft's entry in the registry, and its answers to the node's questions.
+//! Raft's entry in the protocol registry, and its implementation of the traits through which the node queries
+//! and controls a core.
 
 // A method that calls its own name reaches the inherent method.
 #![deny(unconditional_recursion)]

@@ -1,8 +1,8 @@
-//! How a leader brings its log to the followers (thesis 3.5, 10.2.1).
+//! The leader's side of Raft's log replication (thesis 3.5, 10.2.1).
 //!
-//! Entries stream in a window, optimistically. That something was lost shows when an append does not match: the follower's hint
-//! says where to look, one empty append finds whether the logs agree there, and streaming goes on. So a loss costs one round trip,
-//! and nothing is sent twice on suspicion.
+//! Entries are pipelined optimistically, within a window. A loss shows when an append does not match. The
+//! follower's rejection hints where to look, one empty append probes whether the logs match there, and
+//! pipelining resumes. So a loss costs one round trip, and nothing is resent speculatively.
 
 use super::progress::Mode;
 use super::{Raft, Role};
@@ -13,7 +13,8 @@ use quorate_core::wire::Entry;
 use quorate_core::wire::raft::{AppendOutcome, Message};
 
 impl Raft {
-    /// Ends a leader's burst: what each follower lacks, else a heartbeat if one is due or something waits for it.
+    /// At the end of a leader's turn, sends each follower the entries that it lacks, and a heartbeat if one
+    /// is due or awaited.
     pub(super) fn replicate(&mut self, now: Instant, out: &mut Outbox) {
         assert_eq!(self.role, Role::Leader);
         let beat = std::mem::take(&mut self.beat);
@@ -23,7 +24,8 @@ impl Raft {
                 continue;
             }
             let p = &self.peers[peer];
-            // The first marker makes a replica a witness for good, so it waits until that is committed.
+            // The first marker makes a replica a witness for good, so it waits until the witness's membership
+            // is committed.
             if p.is_witness
                 && p.marked.0 == Slot::ZERO
                 && !self.configurations.committed().nodes.contains(p.id)
@@ -43,12 +45,12 @@ impl Raft {
             let p = &self.peers[peer];
             let waits = p.round_sent < self.reads.round()
                 || (p.awaits_commit(self.commit) && self.commit <= p.matched);
-            // A heartbeat leaves even when the window is full, and ahead of what is in it: no amount of data may cost a leader its
-            // followers.
+            // A heartbeat is sent even when the window is full, and overtakes the queued appends. No amount
+            // of data may cause an election.
             if beat || waits {
                 self.send_heartbeat(peer, out);
             }
-            // What is on its way may be lost: the follower is asked, behind it, whether it has come.
+            // Appends in flight may be lost, so an empty append behind them checks whether they have arrived.
             let p = &self.peers[peer];
             let is_probed = matches!(p.mode, Mode::Probe { .. });
             let is_unsure = beat && (is_probed || p.matched.next() < p.next);
@@ -58,7 +60,7 @@ impl Raft {
         }
     }
 
-    /// The commit index goes along as far as the follower is known to agree (3.5).
+    /// Sends a heartbeat with the commit index, capped at what the follower is known to match (3.5).
     fn send_heartbeat(&mut self, peer: usize, out: &mut Outbox) {
         let round = self.reads.round();
         let p = &mut self.peers[peer];
@@ -68,7 +70,8 @@ impl Raft {
         out.send(Target::One(p.id), Message::Heartbeat { term: self.term, commit, round });
     }
 
-    /// Sends what the follower lacks, in appends of `bytes`, as far as the window allows. True if an append has left.
+    /// Sends the follower's missing entries in appends of `bytes`, as far as the window allows. Returns
+    /// whether an append was sent.
     fn feed(&mut self, now: Instant, peer: usize, bytes: Option<usize>, out: &mut Outbox) -> bool {
         let mut sent = false;
         loop {
@@ -80,7 +83,8 @@ impl Raft {
                     self.fetch_chunk(peer, out);
                     return sent;
                 }
-                // The entry before `next` has left the log: nobody can say any more whether it agrees.
+                // The entry before `next` is compacted, so the leader can no longer check whether the logs
+                // match there.
                 _ if p.next <= compacted && !canary::on(Canary::CompactionForgetsFollower) => p.ship(now),
                 Mode::Probe { asked: true } => return sent,
                 Mode::Probe { asked } => {
@@ -108,7 +112,7 @@ impl Raft {
         }
     }
 
-    /// Entries leave in parallel with the leader's own write (10.2.1): no ticket.
+    /// Sends entries without waiting for the leader's own write (10.2.1).
     fn send_entries(&mut self, peer: usize, entries: Vec<Entry>, out: &mut Outbox) {
         let p = &mut self.peers[peer];
         let last = entries.last().expect("at least one").slot;
@@ -118,7 +122,8 @@ impl Raft {
         self.send_append(peer, prev, entries, out);
     }
 
-    /// An append that carries news only: term, commit index, round, and the question whether the logs agree so far.
+    /// Sends an append without entries. It carries the term, commit index and read round, and checks whether
+    /// the logs match so far.
     fn send_empty(&mut self, peer: usize, out: &mut Outbox) {
         let prev = self.peers[peer].next.prev();
         self.send_append(peer, prev, Vec::new(), out);
@@ -149,7 +154,8 @@ impl Raft {
         }
     }
 
-    /// Old entries have come from disk. The follower may have moved on meanwhile: then `feed` decides anew.
+    /// Sends entries that were read from disk. If the follower has moved on in the meantime, they are dropped
+    /// and `feed` starts over.
     pub(super) fn send_fetched(&mut self, peer: usize, entries: Vec<Entry>, out: &mut Outbox) {
         let p = &self.peers[peer];
         let fits =
@@ -162,8 +168,8 @@ impl Raft {
         }
     }
 
-    /// What was sent to `id` may be lost: asks whether all of it has come. If not, the answer says where to go on.
-    pub(super) fn ask_anew(&mut self, id: NodeId) {
+    /// Probes a follower whose messages may have been lost. If some were, its reply says where to resume.
+    pub(super) fn reprobe(&mut self, id: NodeId) {
         let Some(peer) = self.peer(id) else { return };
         let p = &mut self.peers[peer];
         match &mut p.mode {
@@ -182,9 +188,9 @@ impl Raft {
     pub(super) fn on_heartbeat_reply(&mut self, now: Instant, from: NodeId, round: u64, lags: bool) {
         let Some(peer) = self.peer(from) else { return };
         self.peers[peer].hears(now, round);
-        // It is asked already, or gets a snapshot, in the other modes.
+        // In the other modes, the follower is already being probed or is getting a snapshot.
         if lags && self.peers[peer].mode == Mode::Replicate {
-            self.ask_anew(from);
+            self.reprobe(from);
         }
     }
 
@@ -207,7 +213,8 @@ impl Raft {
             AppendOutcome::Conflict { prev_slot: Slot::ZERO, slot, .. } => self.on_loss(peer, slot),
             AppendOutcome::Conflict { prev_slot, slot, term } => {
                 let p = &self.peers[peer];
-                // A late answer is told by the place that it refuses: it agrees meanwhile, or is not the one asked about.
+                // A late rejection is recognised by its slot, which has matched since or is not the one being
+                // probed.
                 let is_news = match p.mode {
                     Mode::Snapshot(_) => false,
                     Mode::Probe { .. } => prev_slot.next() == p.next,
@@ -215,7 +222,7 @@ impl Raft {
                 };
                 if is_news && p.matched < prev_slot {
                     let hint = slot.min(prev_slot.prev());
-                    // Below the floor nothing is known: the follower needs a snapshot.
+                    // Terms below the compaction point are unknown, so the follower will need a snapshot.
                     let is_known = self.log.compacted().slot <= hint;
                     let agrees = if is_known { self.log.back_to(hint, term) } else { hint };
                     let p = &mut self.peers[peer];
@@ -223,12 +230,13 @@ impl Raft {
                     p.has_refused = true;
                 }
             }
-            // Its term is ours, so it did not say so to this leader.
+            // The reply has the current term, so it rejects an append from an earlier term.
             AppendOutcome::Stale => (),
         }
     }
 
-    /// The follower's log agrees, durably, up to `slot`; and up to where it was asked last, durably or not.
+    /// Handles an acknowledgement. The follower's log matches durably up to `slot`, and perhaps not yet
+    /// durably up to the last probed slot.
     pub(super) fn matched(&mut self, now: Instant, peer: usize, slot: Slot) {
         assert!(slot <= self.log.last());
         let compacted = self.log.compacted().slot;
@@ -240,7 +248,7 @@ impl Raft {
             Mode::Probe { .. } if p.has_refused && slot.next() < p.next => (),
             Mode::Probe { .. } => p.replicate(),
             Mode::Snapshot(_) if compacted <= p.matched => p.shipped(),
-            // The log has moved on while the snapshot travelled: a newer one follows.
+            // The log was compacted further while the snapshot was in transit, so a newer snapshot follows.
             Mode::Snapshot(shipping) if shipping.is_over(p.matched) => p.ship(now),
             Mode::Snapshot(_) => (),
         }

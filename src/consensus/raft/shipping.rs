@@ -1,4 +1,5 @@
-//! How far a snapshot has come that goes over in pieces: at the leader, and at the follower that takes it in.
+//! Tracks the progress of a chunked Raft snapshot transfer, at the leader (`Shipping`) and at the follower
+//! (`Staging`).
 
 use super::log_cache::Mark;
 use quorate_core::base::{Instant, Slot};
@@ -8,17 +9,17 @@ use std::time::Duration;
 /// A snapshot on its way to a follower.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shipping {
-    /// Which one; the first piece tells.
+    /// The snapshot's slot, known once the first chunk has been read.
     pub(super) slot: Option<Slot>,
     /// The snapshot's size, in bytes.
     pub(super) total: u64,
-    /// The next byte to fetch. At most `total`, once that is known.
+    /// The offset of the next byte to read. At most `total`, once that is known.
     pub(super) sent: u64,
-    /// The follower has everything below.
+    /// The follower has all bytes below this offset.
     pub(super) acknowledged: u64,
-    /// A gap was reported here and answered: further reports of it are echoes.
+    /// The offset of a gap that has been resent. Further reports of the same gap are ignored.
     pub(super) rewound: Option<u64>,
-    /// When something was last acknowledged or begun anew.
+    /// When the transfer last made progress or was restarted.
     pub(super) moved: Instant,
     /// The start of the current measurement, and what was acknowledged then.
     measured: (Instant, u64),
@@ -27,7 +28,6 @@ pub struct Shipping {
 }
 
 impl Shipping {
-    /// Nothing has been sent.
     pub fn new(now: Instant) -> Shipping {
         Shipping {
             slot: None,
@@ -50,42 +50,44 @@ impl Shipping {
             self.measured = (now, self.acknowledged);
         }
     }
-    /// The window, if it may be at most `limit`.
+    /// The window, capped at `limit`.
     pub(super) fn window(&self, limit: u64) -> u64 {
         self.window.min(limit)
     }
-    /// How far it has come, in three numbers that are no mode's but this one's.
+    /// The progress as three numbers for the model checker's hash. They differ from those of the other
+    /// replication modes.
     pub fn abstract_state(&self) -> (u64, u64, u64) {
         (2 + self.slot.map_or(0, |slot| slot.0), self.sent, self.acknowledged)
     }
-    /// What was sent and not acknowledged is sent again. When all is acknowledged the last byte is, as a question: a follower that
-    /// is still installing has it already, one that has lost all says so.
+    /// Resends everything that is unacknowledged. If all is acknowledged, resends the last byte as a probe: a
+    /// follower that is still installing already has it, and one that has lost the snapshot says so.
     pub fn rewind(&mut self) {
         self.sent = self.acknowledged.min(self.total.saturating_sub(1));
     }
-    /// Whether what a follower holds durably, up to `slot`, is all that is on its way to it.
+    /// Whether a follower that durably holds everything up to `slot` no longer needs this snapshot.
     pub fn is_over(&self, slot: Slot) -> bool {
         self.slot.is_some_and(|shipped| shipped <= slot)
     }
-    /// Whether the window has room for another piece.
+    /// Whether the window allows another chunk.
     pub fn has_space(&self, window: u64) -> bool {
         self.slot.is_none() || (self.sent < self.total && self.under_way() < window)
     }
-    /// Bytes that were sent and not acknowledged: they are memory until they have left.
+    /// The bytes that were sent but not acknowledged. They occupy memory until they have been transmitted.
     pub fn under_way(&self) -> u64 {
         self.sent.saturating_sub(self.acknowledged)
     }
-    /// The follower wants to go on at `next`.
+    /// Handles the follower's request to continue at offset `next`.
     pub fn wants(&mut self, next: u64, now: Instant) {
         match next {
-            // Nothing new, or an echo of a gap that was answered.
+            // Nothing new, or a repeated report of a gap that has been resent.
             next if next == self.acknowledged && (self.sent <= next || self.rewound == Some(next)) => (),
-            // What was sent meanwhile fell into a gap.
+            // The follower missed a chunk, and has discarded those after it.
             next if next == self.acknowledged => {
                 self.rewound = Some(next);
                 self.sent = next;
             }
-            // It goes on, from further than was sent if it had pieces from before, or begins anew.
+            // The follower has made progress or started over. With chunks from an earlier attempt, it may be
+            // ahead of what was sent.
             next if next <= self.total => {
                 let has_begun_anew = next < self.acknowledged;
                 self.sent = if has_begun_anew { next } else { self.sent.max(next) };
@@ -98,17 +100,17 @@ impl Shipping {
     }
 }
 
-/// A leader's snapshot on its way in.
+/// A snapshot that is being received from the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Staging {
     pub(super) mark: Mark,
     pub(super) total: u64,
-    /// Everything below has been handed over. Invariant: at most `total`.
+    /// All bytes below this offset have been handed to the host. Invariant: at most `total`.
     pub(super) next: u64,
 }
 
 impl Staging {
-    /// Of which snapshot how much is here.
+    /// The snapshot's slot and the bytes received, for the model checker's hash.
     pub fn abstract_state(&self) -> (Slot, u64) {
         (self.mark.slot, self.next)
     }

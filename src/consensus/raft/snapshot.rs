@@ -1,11 +1,12 @@
-//! For whom the log no longer has what it needs: snapshots in pieces, and what leaves the log when one is taken (thesis 5).
+//! Raft snapshots: sends them in chunks to followers that need compacted entries, and compacts the log after
+//! a snapshot is taken (thesis 5).
 //!
-//! While it sends a snapshot, the leader retains the log after it. Otherwise its next snapshot would compact those entries, and the
-//! follower would need one snapshot after another. It retains them only for a responsive follower, and up to the size of the snapshot or of
-//! its entry cache.
+//! While it sends a snapshot, the leader retains the log after it. Otherwise its next snapshot would compact
+//! those entries, and the follower would need one snapshot after another. It retains them only for a
+//! responsive follower, and up to the size of the snapshot or of its entry cache.
 
 use super::log_cache::Mark;
-use super::progress::{Kept, Mode, Progress};
+use super::progress::{Mode, Progress, Retention};
 use super::shipping::Staging;
 use super::{Raft, Role};
 use crate::configuration::Configuration;
@@ -16,7 +17,8 @@ use quorate_core::wire::Record;
 use quorate_core::wire::members::Members;
 use quorate_core::wire::raft::Message;
 
-/// A follower that is silent for this long is offered the newest snapshot. The one that it began with would keep deleted data on the disk.
+/// A follower that is silent for this long is offered the newest snapshot. Holding on to the old snapshot
+/// would keep deleted data on the disk.
 const SILENCE_MAX: std::time::Duration = std::time::Duration::from_secs(10);
 
 impl Mode {
@@ -28,8 +30,9 @@ impl Mode {
 
 /// The leader's side of snapshot transfer.
 impl Raft {
-    /// Asks for the next piece, one at a time. What is on its way to all followers is bounded too; one that has nothing on its way always
-    /// gets a piece, lest some that do not answer keep the others from theirs.
+    /// Reads the follower's next chunk from disk, one at a time. The total in flight to all followers is
+    /// bounded too. A follower with nothing in flight always gets a chunk, so that unresponsive followers
+    /// cannot starve the others.
     pub(super) fn fetch_chunk(&mut self, peer: usize, out: &mut Outbox) {
         let p = &self.peers[peer];
         let Mode::Snapshot(shipping) = &p.mode else { return };
@@ -52,7 +55,7 @@ impl Raft {
         }
     }
 
-    /// A piece has come from disk.
+    /// Sends a chunk that has been read from disk.
     pub(super) fn send_chunk(
         &mut self,
         peer: usize,
@@ -68,7 +71,7 @@ impl Raft {
         let Mode::Snapshot(shipping) = &mut p.mode else { return };
         if shipping.slot.is_none() {
             (shipping.slot, shipping.total) = (Some(mark.slot), total);
-            p.keeps = Some(Kept { above: mark.slot, until });
+            p.keeps = Some(Retention { above: mark.slot, until });
         }
         if shipping.slot != Some(mark.slot) || shipping.sent != offset {
             return;
@@ -107,7 +110,7 @@ impl Raft {
         }
     }
 
-    /// With a heartbeat: what has brought no answer for long is sent again.
+    /// Resends the chunks that have long been unacknowledged. Runs with each heartbeat.
     pub(super) fn rewind_stalled(&mut self, now: Instant, peer: usize) {
         let (timeout, p) = (self.options.election_min, &mut self.peers[peer]);
         if let Mode::Snapshot(shipping) = &mut p.mode
@@ -147,14 +150,14 @@ impl Raft {
             return;
         }
         if mark.slot <= self.commit {
-            // The log has come as far by itself. It says so when that is durable.
+            // The log has already reached the snapshot's slot. Report that once it is durable.
             self.tell_installed(from, mark.slot, out);
             return;
         }
         if offset == 0 && self.staging.as_ref().is_none_or(|s| s.mark != mark || s.total != total) {
             self.staging = Some(Staging { mark, total, next: 0 });
         }
-        // A piece of a snapshot whose beginning is unknown here: begin anew.
+        // If the start of this snapshot is missing, ask the leader to start over.
         let staging = self.staging.as_mut().filter(|s| s.mark == mark && s.total == total);
         let next = staging.map_or(0, |staging| {
             if offset == staging.next && (offset < total || total == 0) {
@@ -167,12 +170,13 @@ impl Raft {
         self.reply(Target::One(from), message, out);
     }
 
-    /// Whether a snapshot is arriving that the log has not overtaken. The leader abandons one that it has.
+    /// Whether a snapshot is arriving that is still ahead of the commit index. The leader abandons a snapshot
+    /// that the log has overtaken.
     pub(super) fn awaits_snapshot(&self) -> bool {
         self.staging.as_ref().is_some_and(|staging| self.commit < staging.mark.slot)
     }
 
-    /// Pieces that were handed over did not come to the disk. The leader, for whom they are acknowledged, is told.
+    /// Asks the leader to resend from `next`, because acknowledged chunks did not reach the disk.
     pub(super) fn rewound(&mut self, slot: Slot, next: u64, out: &mut Outbox) {
         let Some(staging) = self.staging.as_mut().filter(|staging| staging.mark.slot == slot) else { return };
         staging.next = staging.next.min(next);
@@ -183,12 +187,12 @@ impl Raft {
         }
     }
 
-    /// A snapshot that came in pieces has become the store's state and is durable.
+    /// Handles a received snapshot that the state machine has installed durably.
     pub(super) fn installed(&mut self, mark: Mark, members: &Body, out: &mut Outbox) {
         self.staging = None;
         if self.commit < mark.slot || canary::on(Canary::SnapshotOverNewer) {
-            // "If existing log entry has same index and term as snapshot's last included entry, retain log entries following it"
-            // (5, figure 5.3); else the whole log is void.
+            // "If existing log entry has same index and term as snapshot's last included entry, retain log
+            // entries following it" (5, figure 5.3). Otherwise the whole log is discarded.
             let agrees = self.log.term_at(mark.slot) == Some(mark.term);
             assert!(agrees || self.role != Role::Leader, "a leader has every committed entry (3.6.3)");
             if agrees {
@@ -226,11 +230,12 @@ impl Raft {
 
 /// Snapshot handling that is common to all roles.
 impl Raft {
-    /// A snapshot of the own store is durable: all but the newest of what it holds leaves the log. What trails is for followers
-    /// that are a little behind, to whom entries are cheaper than a snapshot.
+    /// Compacts the log after a local snapshot has become durable. Some trailing entries stay for slightly
+    /// lagging followers, for which entries are cheaper than a snapshot.
     pub(super) fn snapshotted(&mut self, now: Instant, slot: Slot, bytes: u64, out: &mut Outbox) {
         if self.commit < slot || self.is_witness() {
-            // Taken from a state that a leader's snapshot brought, of which this core is yet to be told.
+            // The state came from a leader's snapshot whose installation has not been reported to this core
+            // yet.
             return;
         }
         self.note_applied(slot);
@@ -242,16 +247,17 @@ impl Raft {
         if rises {
             self.log.compact(up_to);
         }
-        // A reset that is owed voids the whole log, and must come first.
+        // A pending reset discards the whole log, and must be written first.
         let is_owed = std::mem::take(&mut self.owes_compaction) && !self.owes_reset;
         if rises || is_owed && self.log.compacted().slot != Slot::ZERO {
             self.log_compaction(self.log.compacted(), false, out);
         }
     }
 
-    /// What may leave the log when all up to `up_to` could: not what a follower will need that takes a snapshot now. Under steady writes
-    /// the log would else outrun it, and a newer snapshot would follow for ever. As much is kept for it as the snapshot has bytes, or
-    /// as memory holds: who takes in snapshots faster than the log grows comes to the end of it.
+    /// Lowers the compaction point `up_to` so that followers now receiving a snapshot keep the entries after
+    /// it. Under steady writes, the log would otherwise outrun them, and they would need snapshots for ever.
+    /// The retained bytes are limited to the size of the snapshot or of the cache. So a follower catches up
+    /// if it receives snapshots faster than the log grows.
     fn kept_above(&mut self, now: Instant, up_to: Slot) -> Slot {
         if canary::on(Canary::FloorForgetsShipped) {
             return up_to;
@@ -261,8 +267,9 @@ impl Raft {
         self.peers.iter_mut().filter_map(needs).min().map_or(up_to, |kept| kept.min(up_to))
     }
 
-    /// The log on disk does not fit the snapshot that this life began with: it is voided before anything is added to it.
-    pub(super) fn pay_reset(&mut self, out: &mut Outbox) {
+    /// Writes the pending reset record, if the log on disk does not match the snapshot from which this
+    /// replica started. It must precede any other record.
+    pub(super) fn write_owed_reset(&mut self, out: &mut Outbox) {
         if std::mem::take(&mut self.owes_reset) && !canary::on(Canary::ResetUnpaid) {
             self.log_compaction(self.log.compacted(), true, out);
         }

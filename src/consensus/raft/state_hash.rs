@@ -1,5 +1,6 @@
-//! A replica without times, drawn numbers and absolute tickets: what decides what it will do once any time-out may come at any moment.
-//! A model checker takes replicas with equal outlines for one.
+//! Hashes a Raft replica's state for the model checker, which treats replicas with equal hashes as the same.
+//! Times, random numbers and absolute write positions are left out, because the checker lets any timeout fire
+//! at any moment.
 
 use super::Raft;
 use super::log_cache::LogCache;
@@ -7,7 +8,8 @@ use super::shipping::Staging;
 use std::hash::{Hash, Hasher};
 
 impl Raft {
-    /// Feeds everything that the outline consists of. Settled replicas only: what a burst gathers is not part of it.
+    /// Hashes everything that determines the replica's behaviour. Call it only between turns, when no output
+    /// is buffered.
     pub fn hash_state(&self, to: &mut impl Hasher) {
         assert!(self.acknowledgement.is_none() && !self.beat, "between bursts");
         (self.term, self.vote, self.role as u8, self.leader, self.votes.0).hash(to);

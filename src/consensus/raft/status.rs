@@ -1,4 +1,4 @@
-//! What operators and metrics see of a replica.
+//! Accessors through which the node, operators and metrics see a Raft replica's state.
 
 use super::progress::Mode;
 use super::{Raft, Role};
@@ -8,25 +8,23 @@ use quorate_core::base::{Instant, NodeId, Slot, Term};
 /// A copy of a replica's state, for reporting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// The replica's current role.
     pub role: Role,
-    /// Who leads, as far as is known.
+    /// The leader, if it is known.
     pub leader: Option<NodeId>,
-    /// The current term.
     pub term: Term,
     /// The commit index.
     pub commit: Slot,
-    /// What the store has applied.
+    /// The last slot that the state machine has applied.
     pub applied: Slot,
     /// The last slot that is durable on this replica.
     pub durable: Slot,
-    /// The newest entry.
+    /// The slot of the newest entry.
     pub last: Slot,
-    /// What has left the log.
+    /// The log's compaction point.
     pub compacted: Slot,
-    /// Entries in memory.
+    /// The number of entries in memory.
     pub cached: usize,
-    /// Elections stood in since the start.
+    /// How many elections this replica has campaigned in since its start.
     pub elections: u64,
     /// The followers' progress, which only a leader knows.
     pub followers: Vec<Follower>,
@@ -35,15 +33,14 @@ pub struct Status {
 /// A follower, as its leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Follower {
-    /// The follower's id.
     pub id: NodeId,
-    /// Its log agrees, durably, up to here.
+    /// The follower's log matches, durably, up to this slot.
     pub matched: Slot,
     /// The next entry to send.
     pub next: Slot,
     /// When the follower last replied.
     pub heard: Instant,
-    /// Appends on their way.
+    /// The number of appends in flight.
     pub inflight: usize,
     /// `probe`, `replicate`, `snapshot` or `quiescent`; for a witness also `full`.
     pub mode: &'static str,
@@ -54,31 +51,28 @@ impl Raft {
     pub fn is_leader(&self) -> bool {
         self.role == Role::Leader
     }
-    /// Who leads, as far as is known. This replica only while it takes proposals.
+    /// The leader, if it is known. It is this replica only while it accepts proposals.
     pub fn leader(&self) -> Option<NodeId> {
         self.leader.filter(|leader| *leader != self.me || !self.transfer.is_under_way())
     }
-    /// Returns the replica's current role.
     pub fn role(&self) -> Role {
         self.role
     }
-    /// Returns the current term.
     pub fn term(&self) -> Term {
         self.term
     }
-    /// Whom it voted for in its term.
+    /// The candidate that this replica voted for in the current term.
     pub fn vote(&self) -> Option<NodeId> {
         self.vote
     }
-    /// Returns the commit index.
     pub fn commit(&self) -> Slot {
         self.commit
     }
-    /// What the store has applied, as far as it has told.
+    /// The last slot that the state machine has reported as applied.
     pub fn applied(&self) -> Slot {
         self.applied
     }
-    /// The newest entry.
+    /// The slot of the newest entry.
     pub fn last(&self) -> Slot {
         self.log.last()
     }
@@ -90,7 +84,7 @@ impl Raft {
     pub fn log(&self) -> &super::log_cache::LogCache {
         &self.log
     }
-    /// What the log has room for.
+    /// Tells the replica how much space its log has.
     pub(crate) fn set_log_space(&mut self, log_space: LogSpace) {
         self.transfer.set_log_space(log_space, self.successors().len() as u8);
     }
@@ -102,7 +96,7 @@ impl Raft {
     pub(crate) fn is_drained(&self) -> bool {
         self.transfer.is_draining() && (self.role != Role::Leader || self.successors().is_empty())
     }
-    /// At the leader: what each other member is known to hold durably.
+    /// At the leader: the last slot that each other member is known to hold durably.
     pub fn holdings(&self) -> impl Iterator<Item = (NodeId, Slot)> {
         self.peers.iter().map(|peer| (peer.id, peer.matched))
     }
@@ -110,11 +104,11 @@ impl Raft {
     pub fn inflight(&self) -> impl Iterator<Item = usize> {
         self.peers.iter().map(|peer| peer.inflight())
     }
-    /// Whether this replica leads and tries to have another lead, as `Input::Transfer` wished.
+    /// Whether this replica leads and is working on a requested leadership transfer (`Input::Transfer`).
     pub(crate) fn is_transferring(&self) -> bool {
-        self.transfer.is_wished()
+        self.transfer.is_requested()
     }
-    /// The few figures that every protocol has.
+    /// The status figures that all protocols report.
     pub(crate) fn standing(&self) -> ConsensusStatus {
         ConsensusStatus {
             leader: self.leader,

@@ -1,4 +1,5 @@
-//! One core alone, its outbox compared with what the rules say. Whole clusters are in `sim`.
+//! Tests of a single Raft core, which compare its outbox with the rules of the thesis. Tests of whole
+//! clusters are in `sim`.
 
 mod deferral;
 mod lease;
@@ -33,7 +34,7 @@ impl Bed {
     fn follower() -> Bed {
         Bed::of(3, Options::default())
     }
-    /// Leader of term 1 among three, its no-op at slot 1 durable, nothing acknowledged.
+    /// The leader of term 1 in a group of three. Its no-op at slot 1 is durable, and nothing is acknowledged.
     fn leader(options: Options) -> Bed {
         Bed::leader_of(3, options)
     }
@@ -84,7 +85,7 @@ impl Bed {
         let entries = (prev.0 + 1..).zip(terms).map(|(slot, term)| entry(*term, slot)).collect();
         self.hear(B, append_message(term, prev, commit, entries));
     }
-    /// What was sent since, with the ticket that it waits for.
+    /// The messages sent since the last call, each with the log write (ticket) that it waits for.
     fn sent(&mut self) -> Vec<(Option<Ticket>, NodeId, Message)> {
         let one = |send: Send| {
             let quorate_core::wire::Message::Raft(message) = send.message else {
@@ -117,7 +118,7 @@ fn append_message(term: u64, prev: (u64, u64), commit: u64, entries: Vec<Entry>)
     let (prev_slot, prev_term) = (Slot(prev.0), Term(prev.1));
     Message::Append { term: Term(term), prev_slot, prev_term, commit: Slot(commit), entries, round: 0 }
 }
-/// A piece of the snapshot at slot 3 of term 2.
+/// A chunk of the snapshot at slot 3 of term 2.
 fn snapshot_chunk(offset: u64, total: u64, body: &'static [u8]) -> Message {
     let body = Body::new(Bytes::from_static(body));
     Message::Chunk { term: Term(2), slot: Slot(3), slot_term: Term(2), stamp: Stamp(3), offset, total, body }
@@ -179,10 +180,10 @@ fn an_acknowledgement_waits_for_its_write_and_a_heartbeat_does_not() {
 }
 
 #[test]
-fn a_follower_commits_only_what_is_known_to_agree() {
+fn a_follower_commits_only_entries_known_to_match() {
     let mut bed = Bed::follower();
     bed.append(1, (0, 0), 0, &[1, 1, 1]);
-    // A leader of term 2 speaks of slot 1 only: 2 and 3 may be others than it has.
+    // The leader of term 2 confirms only slot 1. Its entries at slots 2 and 3 may differ from the follower's.
     bed.append(2, (1, 1), 3, &[]);
     assert_eq!(bed.committed(), [1]);
     bed.append(2, (1, 1), 3, &[2]);
@@ -199,7 +200,7 @@ fn a_late_shorter_append_removes_nothing() {
 }
 
 #[test]
-fn a_conflict_is_looked_for_a_term_at_a_time() {
+fn a_conflict_is_searched_for_a_term_at_a_time() {
     let mut bed = Bed::follower();
     bed.append(4, (0, 0), 0, &[1, 1, 2, 2, 4, 4]);
     bed.durable();
@@ -214,7 +215,7 @@ fn a_conflict_is_looked_for_a_term_at_a_time() {
 }
 
 #[test]
-fn what_was_lost_is_found_by_one_question_and_sent_once() {
+fn a_lost_append_is_found_by_one_probe_and_resent_once() {
     let mut bed = Bed::leader(Options { max_log_entries_per_append: 1, ..Options::default() });
     bed.acknowledge(B, 1, 0);
     (1..=3).for_each(|sequence| bed.propose(sequence));
@@ -249,7 +250,7 @@ fn a_late_acknowledgement_does_not_answer_a_probe() {
 }
 
 #[test]
-fn a_window_bounds_what_is_on_its_way_and_heartbeats_pass_it() {
+fn the_window_bounds_appends_in_flight_but_not_heartbeats() {
     let options = Options { max_log_entries_per_append: 1, window_appends_max: 2, ..Options::default() };
     let mut bed = Bed::leader(options);
     bed.clear();
@@ -257,11 +258,12 @@ fn a_window_bounds_what_is_on_its_way_and_heartbeats_pass_it() {
     let to_b = |sent: Vec<(Option<Ticket>, NodeId, Message)>| {
         sent.iter().filter(|s| s.1 == B).flat_map(|s| entries_of(&s.2)).collect::<Vec<_>>()
     };
-    // The no-op is on its way already.
+    // The no-op is already in flight.
     assert_eq!(to_b(bed.sent()), [2]);
     bed.time_out();
     let sent: Vec<_> = bed.sent().into_iter().filter(|s| s.1 == B).map(|s| s.2).collect();
-    // The heartbeat passes all that waits; the question whether that has come goes behind it.
+    // The heartbeat overtakes the queued appends. The empty append that checks their arrival goes behind
+    // them.
     assert!(matches!(sent[0], Message::Heartbeat { term: Term(1), commit: Slot(0), round: 0 }), "{sent:?}");
     assert!(matches!(&sent[1], Message::Append { prev_slot: Slot(2), entries, .. } if entries.is_empty()));
     assert_eq!(sent.len(), 2);
@@ -272,8 +274,8 @@ fn a_window_bounds_what_is_on_its_way_and_heartbeats_pass_it() {
 }
 
 #[test]
-fn a_heartbeat_ahead_of_data_cuts_nothing_and_commits_only_what_is_known_to_agree() {
-    // Three entries of an old leader, of which the new one has said nothing yet.
+fn a_heartbeat_that_overtakes_appends_truncates_nothing_and_commits_only_matched_entries() {
+    // Three entries from an old leader, which the new leader has not confirmed yet.
     let overtaken = || {
         let mut bed = Bed::follower();
         bed.append(1, (0, 0), 0, &[1, 1, 1]);
@@ -293,7 +295,7 @@ fn a_heartbeat_ahead_of_data_cuts_nothing_and_commits_only_what_is_known_to_agre
     assert_eq!((bed.terms(), bed.committed()), (vec![1, 2], vec![1, 2]));
     let answer = Message::HeartbeatReply { term: Term(2), round: 4, lags: false };
     assert!(bed.sent().iter().any(|(after, to, m)| (*after, *to) == (None, C) && *m == answer));
-    // One of a leader that was replaced is told so, and changes nothing.
+    // A deposed leader's heartbeat is answered with the new term, and changes nothing.
     bed.hear(B, Message::Heartbeat { term: Term(1), commit: Slot(2), round: 9 });
     assert_eq!(bed.sent(), [(None, B, Message::HeartbeatReply { term: Term(2), round: 0, lags: false })]);
     #[cfg(feature = "canaries")]
@@ -304,7 +306,7 @@ fn a_heartbeat_ahead_of_data_cuts_nothing_and_commits_only_what_is_known_to_agre
 }
 
 #[test]
-fn reads_of_a_burst_share_a_round_and_wait_for_an_entry_of_the_own_term() {
+fn reads_of_one_turn_share_a_round_and_wait_for_a_commit_in_the_current_term() {
     let mut bed = Bed::leader(Options::default());
     bed.input(Input::Read { id: 1 });
     assert!(bed.sent().is_empty() && bed.out.reads.is_empty(), "the commit index is not known yet");
@@ -331,7 +333,7 @@ fn a_leader_that_hears_no_majority_steps_down_and_refuses_its_reads() {
 }
 
 #[test]
-fn entries_that_left_memory_are_fetched_and_what_left_the_log_is_shipped() {
+fn evicted_entries_are_read_from_disk_and_compacted_ones_are_sent_as_a_snapshot() {
     let options = Options {
         cache_entries_max: 0,
         trailing_entries: 2,
@@ -378,7 +380,7 @@ fn entries_that_left_memory_are_fetched_and_what_left_the_log_is_shipped() {
 }
 
 #[test]
-fn the_snapshot_after_a_trim_logs_the_floor_even_if_it_stays() {
+fn the_snapshot_after_a_trim_logs_the_compaction_point_even_if_unchanged() {
     let mut bed = Bed::leader(Options { trailing_entries: 2, ..Options::default() });
     (1..=9).for_each(|sequence| bed.propose(sequence));
     bed.durable();
@@ -392,7 +394,7 @@ fn the_snapshot_after_a_trim_logs_the_floor_even_if_it_stays() {
 }
 
 #[test]
-fn pieces_on_their_way_to_all_followers_are_bounded_and_each_gets_some() {
+fn chunks_in_flight_to_all_followers_are_bounded_and_none_starves() {
     const D: NodeId = NodeId(4);
     const E: NodeId = NodeId(5);
     let options = Options {
@@ -444,7 +446,7 @@ fn pieces_on_their_way_to_all_followers_are_bounded_and_each_gets_some() {
 }
 
 #[test]
-fn a_snapshot_replaces_a_log_that_disagrees_and_spares_one_that_agrees() {
+fn a_snapshot_replaces_a_conflicting_log_and_keeps_a_matching_one() {
     for (terms, reset) in [(vec![1, 1, 1, 1], true), (vec![1, 1, 2, 2], false)] {
         let mut bed = Bed::follower();
         bed.append(2, (0, 0), 1, &terms);
@@ -469,7 +471,7 @@ fn a_snapshot_replaces_a_log_that_disagrees_and_spares_one_that_agrees() {
 }
 
 #[test]
-fn pieces_that_did_not_come_to_the_disk_are_asked_for_again() {
+fn chunks_that_did_not_reach_the_disk_are_requested_again() {
     let mut bed = Bed::follower();
     let chunk = |offset| snapshot_chunk(offset, 6, b"ab");
     [0, 2, 4].into_iter().for_each(|offset| bed.hear(B, chunk(offset)));
@@ -509,7 +511,7 @@ fn records_are_replayed_into_the_state_that_wrote_them() {
 
     let raft = recover(Mark::ZERO, vec![vote(1), e(1, 1), e(1, 2), e(1, 3), vote(4), e(4, 2)]).unwrap();
     assert_eq!((raft.term(), raft.vote(), raft.last(), raft.durable()), (Term(4), Some(B), Slot(2), Slot(2)));
-    // Entries above a snapshot that the log agrees with stay; others go, and the log is told so.
+    // Entries above a matching snapshot stay. Otherwise they are discarded, and a reset is logged.
     let agreeing = recover(mark(2, 1), vec![vote(1), e(1, 1), e(1, 2), e(1, 3)]).unwrap();
     assert_eq!((agreeing.last(), agreeing.commit()), (Slot(3), Slot(2)));
     let mut other = recover(mark(2, 2), vec![vote(1), e(1, 1), e(1, 2), e(1, 3)]).unwrap();
@@ -522,7 +524,7 @@ fn records_are_replayed_into_the_state_that_wrote_them() {
         vec![vote(1), e(1, 1), e(1, 2), e(1, 3), compaction(2, 2, true), vote(2), e(2, 3)],
     );
     assert_eq!(later.unwrap().last(), Slot(3));
-    // What cannot have been written is refused.
+    // Sequences of records that a replica cannot have written are refused.
     assert!(matches!(
         recover(mark(1, 1), vec![compaction(2, 1, false)]),
         Err(RecoveryError::Snapshot { .. })
@@ -532,7 +534,7 @@ fn records_are_replayed_into_the_state_that_wrote_them() {
 }
 
 #[test]
-fn nothing_that_a_peer_says_makes_a_core_fail() {
+fn no_peer_message_makes_a_core_panic() {
     let mut prng = Prng::from_seed(7);
     let mut faults: Vec<Fault> = Vec::new();
     for round in 0..300u64 {
@@ -599,7 +601,8 @@ fn nothing_that_a_peer_says_makes_a_core_fail() {
     assert!(faults.iter().any(|f| f.kind == FaultKind::NotMember));
 }
 
-/// A follower whose log on disk is longer than what it keeps in memory: `terms` from slot 1, above a snapshot at `snapshot`.
+/// A follower whose log on disk is longer than its cache. The entries from slot 1 on have `terms`, and the
+/// snapshot is at `snapshot`.
 fn recovered(snapshot: Mark, terms: &[u64]) -> Bed {
     let options = Options {
         unapplied_entries_max: 2,
@@ -621,7 +624,7 @@ fn recovered(snapshot: Mark, terms: &[u64]) -> Bed {
 }
 
 impl Bed {
-    /// The entries that were asked of the disk since: first slot and count.
+    /// The disk reads requested since the last call, each with its first slot and count.
     fn fetches(&mut self) -> Vec<(JobId, u64, usize)> {
         let ships = self.out.ships.drain(..).map(|ship| match ship.fetch {
             Fetch::Entries { from, count, .. } => (ship.job, from.0, count),
@@ -643,7 +646,7 @@ fn a_log_longer_than_memory_is_read_back_as_it_is_applied() {
     let first = bed.fetches();
     assert_eq!(first.iter().map(|f| (f.1, f.2)).collect::<Vec<_>>(), [(1, 3)]);
     bed.fetched(first[0].0, &[(1, 1), (1, 2), (1, 3)]);
-    // The next errand leaves at once, the one after it only when the first one's entries are applied.
+    // The second read starts at once, and the third only when the first read's entries are applied.
     let second = bed.fetches();
     assert_eq!((bed.committed(), second[0].1), (vec![1, 2, 3], 4));
     bed.fetched(second[0].0, &[(1, 4), (1, 5), (1, 6), (1, 7)]);
@@ -651,7 +654,7 @@ fn a_log_longer_than_memory_is_read_back_as_it_is_applied() {
     bed.input(Input::Applied { slot: Slot(3) });
     let third = bed.fetches();
     assert_eq!((third[0].1, third[0].2), (8, 2));
-    // An answer that is gone, or that came short, is asked for again; behind it memory goes on.
+    // A read that finds nothing or too little is repeated. The entries in memory follow after it.
     bed.input(Input::Fetched { job: third[0].0, found: Fetched::Gone });
     let again = bed.fetches();
     assert_eq!(again[0].1, 8);
@@ -665,7 +668,7 @@ fn a_log_longer_than_memory_is_read_back_as_it_is_applied() {
 }
 
 #[test]
-fn a_leaders_snapshot_overtakes_what_is_read_back() {
+fn a_leaders_snapshot_supersedes_a_running_disk_read() {
     let mut bed = recovered(Mark::ZERO, &[1; 10]);
     bed.append(1, (10, 1), 9, &[1]);
     let job = bed.fetches()[0].0;
@@ -681,7 +684,7 @@ fn a_leaders_snapshot_overtakes_what_is_read_back() {
 }
 
 #[test]
-fn entries_that_have_left_memory_are_cut_where_they_conflict() {
+fn evicted_entries_are_truncated_where_they_conflict() {
     let mut bed =
         recovered(Mark { slot: Slot(2), term: Term(1), stamp: Stamp(2) }, &[1, 1, 1, 2, 2, 2, 2, 3]);
     assert_eq!((bed.raft.log().base(), bed.raft.log().compacted().slot), (Slot(6), Slot(2)));
@@ -692,7 +695,7 @@ fn entries_that_have_left_memory_are_cut_where_they_conflict() {
 }
 
 #[test]
-fn what_left_the_log_before_its_first_entry_is_known_by_a_later_floor() {
+fn a_later_compaction_record_explains_a_gap_before_the_first_entry() {
     let (group, stamp, term) = (GROUP_ONE, Stamp(9), Term(1));
     let compaction = |slot| Record::Compaction { group, slot: Slot(slot), term, stamp, reset: false };
     let setup =
@@ -704,7 +707,7 @@ fn what_left_the_log_before_its_first_entry_is_known_by_a_later_floor() {
         Raft::recover(setup(), Instant::ZERO, snapshot, replay).map(|raft| raft.last())
     };
     let e = |slot| Record::Entry { group, entry: entry(1, slot) };
-    // The segment began when the floor was at 2; the entries up to 6 have left the log since.
+    // The segment began when the log was compacted up to 2. The entries up to 6 have been compacted since.
     assert_eq!(recover(&[compaction(2), e(7), e(8), compaction(6)]), Ok(Slot(8)));
     assert_eq!(recover(&[compaction(2), e(6), e(7), compaction(5)]), Ok(Slot(7)));
     let hole = RecoveryError::Entries { expected: Slot(7), found: Slot(8) };
@@ -787,7 +790,7 @@ fn a_follower_that_lost_acknowledged_entries_reports_it_and_abstains_until_it_ha
 }
 
 #[test]
-fn a_leader_sends_again_what_a_follower_has_lost() {
+fn a_leader_resends_entries_that_a_follower_has_lost() {
     let mut bed = Bed::leader(Options::default());
     (1..=2).for_each(|sequence| bed.propose(sequence));
     bed.durable();

@@ -1,8 +1,9 @@
-//! Handing leadership over (thesis 3.10): when the node is shut down in order, when its disk is full, when an operator wishes it,
-//! and when the leader is removed or is a witness.
+//! Raft's leadership transfer (thesis 3.10). A leader hands over on a graceful shutdown, when its disk is
+//! full, at an operator's request, and when it is removed or is a witness (a voter without data).
 //!
-//! After `ProtocolExt::set_eligible(false)`, a leader asks each reachable voter with data once to take over, and keeps serving if none does. An
-//! ineligible follower makes no claim, ignores `TimeoutNow` unless a witness sends it, and campaigns `election_max` later.
+//! After `ProtocolExt::set_eligible(false)`, a leader asks each reachable voter with data once to take over,
+//! and keeps serving if none does. An ineligible follower makes no claim, ignores `TimeoutNow` unless a
+//! witness sends it, and campaigns `election_max` later.
 
 use super::{Raft, Role};
 use crate::{Cause, LogSpace, Outbox, Target};
@@ -10,15 +11,16 @@ use quorate_core::base::{Instant, NodeId, NodeSet, Term};
 use quorate_core::wire::raft::{Message, Signal};
 use std::cmp::Ordering;
 
-/// How far the handing over has come.
+/// The reasons for a leadership transfer, and its progress.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Transfer {
-    /// The node goes down: it neither takes proposals nor stands for election any more.
+    /// The node is shutting down, so it neither accepts proposals nor campaigns.
     draining: bool,
-    /// Somebody else is wished for as the leader. Only at the leader.
-    wish: Option<TransferRequest>,
+    /// At the leader: the pending request for a transfer.
+    pending_request: Option<TransferRequest>,
     log_space: LogSpace,
-    /// The log has come to have less room: so many others are asked to lead instead. Once each, for theirs may have no more.
+    /// How many more replicas to ask to take over because the log is running out of space. Each is asked
+    /// once, because it may have no more space.
     offers: u8,
     /// Since when this leader is no longer a voter.
     retired: Option<Instant>,
@@ -28,14 +30,14 @@ pub(super) struct Transfer {
     is_ineligible: bool,
     /// The members that this ineligible leader has asked to take over. Once each, because they may be ineligible too.
     asked: NodeSet,
-    /// Who was told to stand for election, and when.
+    /// The follower that was told to campaign, and when.
     timeout_now_sent: Option<(NodeId, Instant)>,
 }
 
 /// A pending request to transfer leadership.
 #[derive(Clone, Copy, Debug)]
 struct TransferRequest {
-    /// Which; `None` for whoever is furthest.
+    /// The target, or `None` for the most up-to-date follower.
     to: Option<NodeId>,
     since: Instant,
     /// An operator asked for it, and not the preferred leader.
@@ -59,7 +61,7 @@ impl Transfer {
     }
     pub(super) fn retire(&mut self, now: Instant) {
         if self.retired.is_none() {
-            (self.retired, self.wish, self.timeout_now_sent) = (Some(now), None, None);
+            (self.retired, self.pending_request, self.timeout_now_sent) = (Some(now), None, None);
         }
     }
     pub(super) fn set_eligible(&mut self, is_eligible: bool) {
@@ -76,11 +78,11 @@ impl Transfer {
     }
     /// Whether this replica, if it leads, is about to lead no more: "the prior leader stops accepting new client requests" (3.10).
     pub(super) fn is_under_way(&self) -> bool {
-        self.draining || self.wish.is_some() || self.retired.is_some() || self.is_witness
+        self.draining || self.pending_request.is_some() || self.retired.is_some() || self.is_witness
     }
-    /// Whether somebody waits to hear what becomes of a wish.
-    pub(super) fn is_wished(&self) -> bool {
-        self.wish.is_some()
+    /// Whether a requested transfer is pending.
+    pub(super) fn is_requested(&self) -> bool {
+        self.pending_request.is_some()
     }
     /// Whether a leader has a reason to hand leadership over.
     pub(super) fn is_wanted(&self) -> bool {
@@ -90,18 +92,19 @@ impl Transfer {
     pub(super) fn is_fit_to_lead(&self) -> bool {
         !self.draining && !self.is_ineligible && self.log_space == LogSpace::Enough
     }
-    /// This replica no longer leads.
-    pub(super) fn cease(&mut self) {
-        (self.wish, self.timeout_now_sent, self.retired, self.is_witness) = (None, None, None, false);
+    /// Clears the transfer when this replica stops leading.
+    pub(super) fn stop_leading(&mut self) {
+        (self.pending_request, self.timeout_now_sent, self.retired, self.is_witness) =
+            (None, None, None, false);
     }
 }
 
 impl Raft {
-    /// Starts a transfer to `to`, or to the follower that is furthest.
-    pub(super) fn wish(&mut self, now: Instant, to: Option<NodeId>, is_operators: bool) {
+    /// Starts a transfer to `to`, or to the most up-to-date follower.
+    pub(super) fn request_transfer(&mut self, now: Instant, to: Option<NodeId>, is_operators: bool) {
         let successors = self.successors();
         if self.role == Role::Leader && to.map_or(!successors.is_empty(), |to| successors.contains(to)) {
-            self.transfer.wish = Some(TransferRequest { to, since: now, is_operators });
+            self.transfer.pending_request = Some(TransferRequest { to, since: now, is_operators });
             self.transfer.timeout_now_sent = None;
         }
     }
@@ -116,11 +119,11 @@ impl Raft {
         let able = self.peers.iter().filter(|p| unasked.contains(p.id) && self.is_reachable(p));
         if let Some(id) = able.max_by_key(|p| p.matched).map(|p| p.id) {
             self.transfer.asked.insert(id);
-            self.wish(now, Some(id), false);
+            self.request_transfer(now, Some(id), false);
         }
     }
 
-    /// Lets an ineligible leader that has asked every reachable member begin anew.
+    /// Like `yield_leadership`, but starts over once every reachable member has been asked.
     pub(crate) fn yield_again(&mut self, now: Instant) {
         self.yield_leadership(now);
         if !self.transfer.is_under_way() {
@@ -128,15 +131,16 @@ impl Raft {
         }
     }
 
-    /// Ends a leader's burst: "the prior leader sends a TimeoutNow request to the target server" once "the target server's log
-    /// matches its own" (3.10). A target that does nothing with it is passed over for another after an election time-out.
+    /// Advances a transfer at the end of a leader's turn: "the prior leader sends a TimeoutNow request to the
+    /// target server" once "the target server's log matches its own" (3.10). If the target does not act
+    /// within an election timeout, another is chosen.
     pub(super) fn hand_over(&mut self, now: Instant, out: &mut Outbox) {
         self.abandon_transfer_request(now);
         if !self.transfer.is_wanted() {
             return;
         }
-        // A removed leader waits for its last entries to commit, so that its clients get their replies. It cannot tell whether its
-        // successor wins, because that one no longer talks to it.
+        // A removed leader waits for its last entries to commit, so that its clients get their replies. It
+        // cannot tell whether its successor wins, because the successor no longer talks to it.
         let is_overdue = self.transfer.retired.map(|since| self.options.election_max <= now.since(since));
         if is_overdue == Some(false) && self.commit < self.log.last() {
             return;
@@ -155,14 +159,14 @@ impl Raft {
         }
         let last = self.log.last();
         let alive = |heard: Instant| now.since(heard) < self.options.election_max;
-        let wished = self.transfer.wish.and_then(|wish| wish.to);
+        let requested_target = self.transfer.pending_request.and_then(|pending_request| pending_request.to);
         let fits = |id: NodeId| {
             successors.contains(id)
-                && wished.is_none_or(|to| to == id)
+                && requested_target.is_none_or(|to| to == id)
                 && self.linked.is_none_or(|linked| linked.contains(id))
         };
         let ready = self.peers.iter().filter(|p| p.matched == last && alive(p.heard) && fits(p.id));
-        // Who was heard last; who has been told already comes last.
+        // Prefer the follower that replied most recently. The previous target comes last.
         let target =
             ready.max_by_key(|p| (timeout_now_sent.is_none_or(|(id, _)| id != p.id), p.heard)).map(|p| p.id);
         if let Some(target) = target {
@@ -170,7 +174,8 @@ impl Raft {
             self.transfer.timeout_now_sent = Some((target, now));
             self.transfer.offers = self.transfer.offers.saturating_sub(1);
             let term = self.term;
-            let pins = self.linked.is_some() && self.transfer.wish.is_some_and(|wish| wish.is_operators);
+            let pins = self.linked.is_some()
+                && self.transfer.pending_request.is_some_and(|pending_request| pending_request.is_operators);
             let message = if pins {
                 Message::Signal { term, signal: Signal::Appoint }
             } else {
@@ -183,14 +188,16 @@ impl Raft {
     /// "If leadership transfer does not complete after about an election timeout, the prior leader aborts the transfer and resumes
     /// accepting client requests" (3.10).
     fn abandon_transfer_request(&mut self, now: Instant) {
-        let late = |wish: &mut TransferRequest| self.options.election_max <= now.since(wish.since);
-        if self.transfer.wish.take_if(late).is_some() {
+        let late = |pending_request: &mut TransferRequest| {
+            self.options.election_max <= now.since(pending_request.since)
+        };
+        if self.transfer.pending_request.take_if(late).is_some() {
             self.transfer.timeout_now_sent = None;
         }
     }
 
-    /// "The target server starts an election (as if its election timeout had elapsed)", without asking first, and in a way that
-    /// those who still hear the old leader accept (4.2.3).
+    /// "The target server starts an election (as if its election timeout had elapsed)". It skips the
+    /// pre-vote, and marks its request so that followers that still hear the old leader accept it (4.2.3).
     pub(super) fn on_timeout_now(&mut self, now: Instant, from: NodeId, term: Term, out: &mut Outbox) {
         let is_willing = self.transfer.is_eligible() || self.is_witness_peer(from);
         let is_able = !self.transfer.draining && !self.abstains() && self.may_campaign();

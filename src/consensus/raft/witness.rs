@@ -1,16 +1,20 @@
-//! A witness is a voter without a state machine that the leader lets lag. It acknowledges only what it holds, so safety is plain Raft's.
+//! Raft witnesses. A witness is a voter without a state machine that the leader lets lag. It acknowledges
+//! only what it holds, so safety is plain Raft's.
 //!
-//! While the voters with data commit by themselves, the witness gets only an occasional *marker*: a committed slot that a quorum of them
-//! holds. It installs a marker like a snapshot without content. When they stall, it gets whole entries, and keeps them until a marker
-//! passes them. If it wins an election with such entries, it replicates them and transfers leadership.
+//! While the voters with data commit by themselves, the witness gets only an occasional *marker*: a committed
+//! slot that a quorum of them holds. It installs a marker like a snapshot without content. When they stall,
+//! it gets whole entries, and keeps them until a marker passes them. If it wins an election with such
+//! entries, it replicates them and transfers leadership.
 //!
-//! The voters with data count as stalled when an entry has waited two heartbeat intervals. Once the witness holds `witness_bytes_max`, it
-//! gets only the entries already proposed, and configurations. The leader refuses writes as overloaded until the voters with data have a
-//! quorum again. A new leader learns of the limit from the witness's first answer.
+//! The voters with data count as stalled when an entry has waited two heartbeat intervals. Once the witness
+//! holds `witness_bytes_max`, it gets only the entries already proposed, and configurations. The leader
+//! refuses writes as overloaded until the voters with data have a quorum again. A new leader learns of the
+//! limit from the witness's first answer.
 //!
-//! Any replica may compact a committed entry, and a witness can then only be moved past it. So a change to voters that include a witness
-//! begins only when each of their quorums has a holder of every committed entry. The leader commits nothing while the request waits for
-//! that, because a distant voter would otherwise never reach the commit index under load.
+//! Any replica may compact a committed entry, and a witness can then only be moved past it. So a change to
+//! voters that include a witness begins only when each of their quorums has a holder of every committed
+//! entry. The leader commits nothing while the request waits for that, because a distant voter would
+//! otherwise never reach the commit index under load.
 
 use super::log_cache::{ENTRY_OVERHEAD, Mark};
 use super::progress::Progress;
@@ -31,10 +35,10 @@ const MARKER_HEARTBEATS: u32 = 20;
 /// The precision with which a witness counts its bytes.
 const RUN_BYTES: u64 = 64 << 10;
 
-/// The leader's side.
+/// The leader's state for serving witnesses.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Witnessing {
-    /// The voting witnesses get entries.
+    /// Whether the voting witnesses currently get whole entries.
     is_feeding: bool,
     /// An entry that a quorum of the voters with data does not hold yet, and since when.
     watched: Option<(Slot, Instant)>,
@@ -114,11 +118,12 @@ impl Raft {
         self.witnessing.is_feeding && self.configurations.latest().voters().contains(p.id)
     }
 
-    /// Sends a witness a marker if one is due. True if it is to get entries too.
+    /// Sends a witness a marker if one is due. Returns whether it should get entries too.
     pub(super) fn mark_witness(&mut self, now: Instant, peer: usize, beat: bool, out: &mut Outbox) -> bool {
         let (p, compacted) = (&self.peers[peer], self.log.compacted());
         let (is_fed, committed) = (self.gets_entries(p), self.configurations.committed());
-        // What was committed without the only witness is on a quorum of the voters with data, but maybe not of the new ones.
+        // Entries committed without the only witness are on a quorum of the voters with data, but perhaps not
+        // on a quorum of the new voters.
         let is_joint = !self.configurations.latest().outgoing.is_empty();
         let is_passed = (p.next <= self.commit && !is_joint) || canary::on(Canary::MarkerAtCommit);
         let slot = if is_passed { self.commit } else { self.held_with_data().min(self.commit) };
@@ -148,7 +153,7 @@ impl Raft {
         is_fed
     }
 
-    /// Whether `next` has a witness, and a quorum in which nobody holds all committed entries.
+    /// Whether `next` has a witness, and also a quorum in which no voter holds all committed entries.
     pub(super) fn lacks_committed_entries(&self, next: &Configuration) -> bool {
         let held = self.holdings().chain([(self.me, self.writes.slot())]);
         let lacking = held.filter(|(id, slot)| next.incoming.contains(*id) && *slot < self.commit);

@@ -1,4 +1,7 @@
-//! Which of this replica's writes are durable: turns the shard's cumulative tickets into "the log is durable up to this slot".
+//! Tracks how far a Raft replica's log is durable.
+//!
+//! Each log record gets an increasing *ticket*, and the log writer reports the highest durable ticket. This
+//! module translates that into the highest durable slot.
 
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{Slot, Ticket};
@@ -13,25 +16,25 @@ struct Run {
     len: u64,
 }
 
-/// The writes under way.
+/// The writes that are not yet durable.
 #[derive(Clone, Debug)]
 pub struct Writes {
-    /// Invariant: tickets and slots rise from front to back, and none is durable.
+    /// Invariant: tickets and slots ascend from front to back, and none is durable.
     runs: VecDeque<Run>,
     /// The newest durable ticket.
     ticket: Ticket,
     /// Everything up to here is durable, in the log or in a snapshot. Invariant: at most the log's last slot.
     slot: Slot,
-    /// The newest write of term and vote.
+    /// The ticket of the newest write of the term and vote.
     vote: Ticket,
 }
 
 impl Writes {
-    /// After a start, whatever was recovered is durable.
+    /// Starts with the recovered log, which is durable up to `slot`.
     pub fn new(slot: Slot) -> Writes {
         Writes { runs: VecDeque::new(), ticket: Ticket::ZERO, slot, vote: Ticket::ZERO }
     }
-    /// The log is durable up to here.
+    /// The last slot up to which the log is durable.
     pub fn slot(&self) -> Slot {
         self.slot
     }
@@ -47,13 +50,13 @@ impl Writes {
     pub fn shrink(&mut self) {
         self.runs.shrink_to_fit();
     }
-    /// Term and vote are being written.
+    /// Records a pending write of the term and vote.
     pub fn vote(&mut self, ticket: Ticket) {
         assert!(self.vote < ticket);
         self.vote = ticket;
     }
 
-    /// The entry at `slot` is being written.
+    /// Records a pending write of the entry at `slot`.
     pub fn entry(&mut self, ticket: Ticket, slot: Slot) {
         assert!(self.ticket < ticket && self.slot < slot);
         if let Some(run) = self.runs.back_mut() {
@@ -66,7 +69,7 @@ impl Writes {
         self.runs.push_back(Run { ticket, slot, len: 1 });
     }
 
-    /// Everything written up to `ticket` is durable.
+    /// Records that all writes up to `ticket` are durable.
     pub fn durable(&mut self, ticket: Ticket) {
         assert!(self.ticket <= ticket, "the watermark never falls");
         self.ticket = ticket;
@@ -85,7 +88,7 @@ impl Writes {
         }
     }
 
-    /// The entries at `from` and above are cut: their writes, done or under way, no longer count.
+    /// Forgets the writes, durable or pending, of the truncated entries from `from` on.
     pub fn cut(&mut self, from: Slot) {
         self.slot = self.slot.min(from.prev());
         if canary::on(Canary::CutKeepsWrites) {
@@ -100,7 +103,7 @@ impl Writes {
         }
     }
 
-    /// A durable snapshot holds everything up to `slot`.
+    /// Records that a durable snapshot covers everything up to `slot`.
     pub fn snapshot(&mut self, slot: Slot) {
         self.slot = self.slot.max(slot);
         while let Some(run) = self.runs.front_mut().filter(|run| run.slot <= slot) {
@@ -113,13 +116,13 @@ impl Writes {
         }
     }
 
-    /// A snapshot at `slot` replaced the log.
+    /// Records that a snapshot at `slot` has replaced the log.
     pub fn reset(&mut self, slot: Slot) {
         self.runs.clear();
         self.slot = slot;
     }
 
-    /// What is under way, with tickets counted from the newest durable one.
+    /// Hashes the pending writes for the model checker, with tickets relative to the newest durable one.
     pub fn hash_state(&self, to: &mut impl Hasher) {
         let from_now = |ticket: Ticket| ticket.0.saturating_sub(self.ticket.0);
         (self.slot, from_now(self.vote)).hash(to);
@@ -141,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_watermark_within_a_run_counts_what_it_covers() {
+    fn a_durable_ticket_within_a_run_covers_its_prefix() {
         let mut w = Writes::new(Slot(10));
         (1..=5).for_each(|i| w.entry(Ticket(i), Slot(10 + i)));
         w.durable(Ticket(3));
@@ -152,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_of_entries_that_were_cut_do_not_count() {
+    fn writes_of_truncated_entries_do_not_count() {
         let mut w = Writes::new(Slot(0));
         (1..=5).for_each(|i| w.entry(Ticket(i), Slot(i)));
         w.cut(Slot(3));
@@ -167,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_as_good_as_the_log() {
+    fn a_snapshot_makes_its_slots_durable() {
         let mut w = Writes::new(Slot(0));
         (1..=5).for_each(|i| w.entry(Ticket(i), Slot(i)));
         w.snapshot(Slot(3));

@@ -5,7 +5,7 @@ use quorate_core::base::{GroupId, SortedMap};
 use quorate_learn::adapt::batching::{Decision, Period, SETTINGS, Tuner};
 use std::sync::atomic::Ordering::Relaxed;
 
-/// By the class's first group.
+/// The tuner of each class, by the class's first group.
 #[derive(Default)]
 pub(super) struct Batching(SortedMap<GroupId, Tuner>);
 

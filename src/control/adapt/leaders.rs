@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// The busiest groups whose load a node reports. With them, a message stays below the limit of the mail.
+/// A node reports the load of at most this many of its busiest groups, so that the message stays below the
+/// size limit of `Mail`.
 const REPORTED_MAX: usize = 256;
 /// A node that is silent for this long is left out.
 const HEARD_WITHIN: Duration = Duration::from_millis(1500);
@@ -22,12 +23,13 @@ pub(super) struct Leaders {
     forecasts: SortedMap<GroupId, Forecast>,
     sites: BTreeMap<u8, Site>,
     heard: SortedMap<u8, Duration>,
-    /// The groups of this node, each with the time since when it has led, or of the last attempt to move it.
+    /// The groups of this node, each with the time at which it became leader or last tried to move
+    /// leadership.
     placers: SortedMap<GroupId, (Duration, Placer)>,
 }
 
 impl Leaders {
-    /// Returns what this node tells the others.
+    /// Runs one period, and returns this node's measurements for the others.
     pub fn step(&mut self, tick: &Tick<'_>) -> Site {
         let own = self.measure(tick);
         let sites = tick.peer_gossip.iter().filter_map(|(from, it)| Some((*from, it.site.clone()?)));
@@ -86,7 +88,7 @@ impl Leaders {
     }
 }
 
-/// The groups whose leader can be chosen. They trust their members, and so the reports too.
+/// The groups whose leader can be chosen. Their members are trusted, so their reports are too.
 fn movable<'a>(tick: &Tick<'a>) -> impl Iterator<Item = &'a Group> + use<'a> {
     tick.groups
         .all

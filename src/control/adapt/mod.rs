@@ -1,8 +1,11 @@
-//! Runs adaptation on a thread of its own. The decisions are those of `quorate_learn::adapt`, and each goes into the audit trail.
+//! Runs adaptation, the automatic tuning of a node, on its own thread. `quorate_learn::adapt` makes the
+//! decisions, and each goes into the audit trail.
 //!
-//! - `timeouts`, `leaders`, `reads`, `batching` and `protocol` are the parts. They reach the data plane through each group's `Tuning`.
+//! The parts are `timeouts`, `leaders`, `reads`, `batching` and `protocol`. They reach the data plane through
+//! each group's `Tuning`.
 //!
-//! There is no controller. Each node decides for its own replicas and clients, and tells the others what it measures.
+//! There is no controller. Each node decides for its own replicas and clients, and sends its measurements to
+//! the others.
 
 mod batching;
 mod leaders;
@@ -33,16 +36,16 @@ use std::time::{Duration, Instant};
 
 const PERIOD: Duration = Duration::from_micros(PERIOD_US);
 
-/// What a node tells the others each period.
+/// The message that a node sends the others in each period.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Gossip {
     site: Option<Site>,
-    /// Its share of the next permitted step, once it has released that.
+    /// The node's share of the next permitted protocol switch, once it has released that share.
     share: Option<String>,
 }
 
-/// What the parts reach the node through.
+/// The handles through which the parts reach the node.
 struct Host {
     status: Arc<Status>,
     probe: Arc<dyn Probe>,
@@ -50,7 +53,7 @@ struct Host {
     token: Option<Token>,
 }
 
-/// What the parts know in one period.
+/// The inputs of the parts in one period.
 struct Tick<'a> {
     host: &'a Host,
     config: &'a Resolved,
@@ -83,7 +86,7 @@ impl Tick<'_> {
             _ => (current.voters(), current.voters().without(current.witnesses)),
         }
     }
-    /// Explains a decision of this node.
+    /// Records a decision of this node in the audit trail.
     fn record(&self, name: &str, text: String) {
         let id = self.id(self.me());
         self.host.status.audit.record(Kind::Action, name, Some(id), format!("node {id} {text}"));

@@ -1,10 +1,12 @@
-//! Takes the next step that the operator has permitted (`groups::permit`), once its trigger holds.
+//! Takes the next step of a protocol switch that the operator has permitted in advance (`groups::permit`),
+//! once its trigger holds.
 //!
-//! A member releases its share on its own evidence. It also does when `f + 1` others have, because one of them is correct. So faulty members
-//! cannot restore a signature that the correct ones never get, and keep it for later.
+//! A permit signs future versions of the catalog, with their threshold keys. Each signature is split among
+//! the `n` members, and `n - f` shares restore it.
 //!
-//! A permit signs future versions of the catalog, with their threshold keys. Each signature is split among the `n` members, and `n - f`
-//! shares restore it. A faulty member can raise the threat level by misbehaving, which only strengthens the class.
+//! A member releases its share on its own evidence. It also does so when `f + 1` others have, because one of
+//! those is correct. So faulty members cannot restore a signature that the correct ones never get, and keep
+//! it for later. A faulty member can raise the threat level by misbehaving, which only strengthens the class.
 
 use super::Tick;
 use quorate_core::base::{NodeId, NodeSet, lock};
@@ -102,7 +104,8 @@ impl Next {
         let (step, now_ms) = (&self.permit.step, tick.now.as_millis() as u64);
         let (faulty, seconds) = (step.faulty(), tick.config.adapt.protocol_window.as_secs());
         let own = match step.when {
-            // Only a quorum that has the state may end a switch, so the votes of others are no reason.
+            // Only a quorum that has the state may end a switch, so other members' votes are not a reason to
+            // release the share.
             Trigger::Switched => {
                 let class = tick.groups.catalog.named(&step.class)?;
                 let has_switched =

@@ -1,4 +1,4 @@
-//! Chooses the replica for the bounded and local reads of each class of which this node has none.
+//! Chooses the replica that serves bounded and local reads, for each class of which this node has no replica.
 
 use super::{Tick, positions};
 use quorate_core::base::{GroupId, NodeSet, SortedMap};

@@ -59,7 +59,8 @@ fn adjust(tick: &Tick<'_>, class: &Class, voters: &[u8], current: u64) -> Option
     };
     let mut delay = tick.links.quorum_delay_ms(voters, voters.len() - dispensable - 1)?;
     if class.protocol.capabilities().is_byzantine() {
-        // Nor may they shorten it by answering probes and withholding votes: below the configured value, the slowest voter counts.
+        // Faulty peers must not shorten it by answering probes and withholding votes either, so below the
+        // configured value the slowest voter counts.
         let slowest = (1..voters.len()).rev().find_map(|count| tick.links.quorum_delay_ms(voters, count))?;
         delay = delay.max(slowest.min(rule.delay_for(configured_ms(tick.config, class)?)));
     }

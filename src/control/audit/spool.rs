@@ -22,7 +22,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
 struct Spool {
-    /// The request in flight has this session and number, and the first `sent` events.
+    /// The session of the request in flight. That request has the number `number` and the first `sent`
+    /// events.
     session: u64,
     number: u64,
     sent: usize,

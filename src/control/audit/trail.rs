@@ -12,7 +12,7 @@ use std::time::Duration;
 /// How long an HTTP request waits for a quorum before it reads this node's replica as it is.
 const QUORUM_WAIT: Duration = Duration::from_secs(1);
 
-/// The audit trail and the healing register, through this node.
+/// Access to the audit trail and the healing register through this node.
 #[derive(Clone, Copy)]
 pub struct Trail<'a>(pub &'a GroupAccess);
 

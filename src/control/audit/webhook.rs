@@ -60,14 +60,14 @@ fn tls_config(ca_file: Option<&Path>) -> TlsConfig {
     trusting([tls::system_roots(), own].concat())
 }
 
-/// For a server outside the cluster, so a classical key exchange is allowed.
+/// The TLS configuration for a server outside the cluster, which allows a classical key exchange.
 pub(crate) fn trusting(roots: Vec<rustls::pki_types::CertificateDer<'static>>) -> TlsConfig {
     let roots = roots.iter().map(|der| Certificate::from_der(der).to_owned());
     let builder = TlsConfig::builder().root_certs(RootCerts::new_with_certs(&roots.collect::<Vec<_>>()));
     builder.unversioned_rustls_crypto_provider(tls::provider(false)).build()
 }
 
-/// ureq would send the user and the password in the URL without decoding them.
+/// The `Authorization` header for the credentials in a URL. ureq would send them without percent-decoding.
 fn authorization(url: &str) -> Option<String> {
     let (login, _) = url.split_once("://")?.1.split(['/', '?', '#']).next()?.rsplit_once('@')?;
     let decoded = percent_encoding::percent_decode_str(login).chain((!login.contains(':')).then_some(b':'));

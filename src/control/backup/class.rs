@@ -17,9 +17,10 @@ use std::sync::{Arc, Mutex};
 
 /// A backup file that can be read repeatedly.
 pub trait BackupFile: Send + Sync {
-    /// Reads it from its beginning.
+    /// Opens the file at its beginning.
     fn open(&self) -> Result<Reader<Box<dyn Read>>, Failure>;
-    /// Where the long values of the next partition wait, if not in memory. Those of the last one are no longer needed.
+    /// On-disk storage for the long values of the next partition, or `None` to keep them in memory. The
+    /// previous partition's values are no longer needed.
     fn values(&self) -> Result<Option<Arc<Values>>, Failure> {
         Ok(None)
     }
@@ -32,7 +33,7 @@ pub struct Summary {
     pub contents: Contents,
     /// The names of the indexes.
     pub indexes: SortedSet<Vec<u8>>,
-    /// The number of keys whose prefix has gone to another class since, by that class.
+    /// For each other class, the number of keys whose prefix has moved to that class since the backup.
     pub moved_keys: SortedMap<String, usize>,
     /// What the backup lacks of the class.
     pub gaps: Gaps,
@@ -41,15 +42,15 @@ pub struct Summary {
 /// A class of a backup that has been checked.
 pub struct ClassBackup {
     file: Box<dyn BackupFile>,
-    /// The whole class in the cluster, as it was checked.
+    /// The class in the cluster, with all its partitions, at the time of the check.
     pub(crate) class: Class,
-    /// The groups that have its keys in the backup.
+    /// The groups in the backup that hold the class's keys.
     groups: Vec<GroupId>,
-    /// From the last complete reading.
+    /// The summary of the last complete pass over the file.
     summary: Mutex<Summary>,
 }
 
-/// One reading of a [`ClassBackup`].
+/// One pass over the partitions of a [`ClassBackup`].
 pub(crate) struct Partitions<'a> {
     backup: &'a ClassBackup,
     reader: Reader<Box<dyn Read>>,
@@ -57,7 +58,7 @@ pub(crate) struct Partitions<'a> {
     summary: Summary,
 }
 
-/// Where the keys go.
+/// The class that the keys are restored into, and the parameters of the import.
 #[derive(Clone, Copy)]
 pub(crate) struct Target<'a> {
     pub class: &'a Class,
@@ -98,7 +99,7 @@ impl ClassBackup {
         };
         let groups = sets.iter().flat_map(ClassShape::groups).collect();
         let backup = ClassBackup { file, class: catalog.whole(class), groups, summary: Mutex::default() };
-        // The pieces of this reading go nowhere.
+        // The chunks of this pass are discarded, so any key can sign them.
         let key = SigningKey::from_entropy([0; 32]);
         let target = Target { class: &backup.class, piece_bytes: 1 << 16, key: &key, now };
         let mut partitions = backup.read(catalog)?;
@@ -109,12 +110,11 @@ impl ClassBackup {
         Ok(backup)
     }
 
-    /// The name of the class.
     pub(crate) fn name(&self) -> &str {
         &self.class.name
     }
 
-    /// The result of the check, or after a restore what that has done.
+    /// The summary of the check or, after a restore, of that restore.
     pub fn summary(&self) -> Summary {
         lock(&self.summary).clone()
     }
@@ -124,7 +124,7 @@ impl ClassBackup {
         self.groups.len() as u32
     }
 
-    /// `catalog` decides which keys belong to the class.
+    /// Begins a pass over the file. `catalog` decides which keys belong to the class.
     pub(crate) fn read(&self, catalog: &Catalog) -> Result<Partitions<'_>, Failure> {
         let router = Router::new(Arc::new(catalog.clone()));
         Ok(Partitions { backup: self, reader: self.file.open()?, router, summary: Summary::default() })
@@ -186,7 +186,7 @@ impl Partitions<'_> {
             .map_err(|why| failure(Kind::CheckFailed, why))
     }
 
-    /// Skips the groups of other classes.
+    /// Returns the next group of the class with its partition number, skipping the groups of other classes.
     fn next_group(&mut self) -> Result<Option<(GroupId, u32)>, Failure> {
         while let Some(group) = self.reader.next_group()? {
             match self.backup.groups.binary_search(&group) {

@@ -1,4 +1,4 @@
-//! [`Deployment`]: where the nodes of a cluster listen and how they are set up, for `restore`. It holds no secret.
+//! [`Deployment`]: the addresses and settings of a cluster's nodes, recorded for `restore`. It holds no secrets.
 
 use quorate_core::base::SortedMap;
 use quorate_core::wire::members::Membership;
@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 type Settings = SortedMap<String, String>;
 
-/// A setting, the value with which it protects a cluster, and whether a node has that value.
+/// A security setting, its protective value, and a test of whether a node has that value.
 type Protection = (&'static str, &'static str, fn(&Resolved) -> bool);
 
-/// Every restore keeps these, also without `--as-deployed`.
+/// The security settings that every restore keeps, even without `--as-deployed`.
 const PROTECTIONS: [Protection; 4] = [
     ("tls.client_certs", "required", |it| {
         it.tls.as_ref().is_some_and(|tls| tls.client_certs == ClientCerts::Required)
@@ -23,10 +23,11 @@ const PROTECTIONS: [Protection; 4] = [
     ("group.verify", "true", |it| it.group.verify),
 ];
 
-/// Among a node's settings, this key says that it has a password. It is a secret's key, so no restore takes its value.
+/// Marks, among a node's settings, that the node has a password. The setting is a secret, so no restore uses
+/// its value.
 const PASSWORD_KEY: &str = "client.password";
 
-/// Backups of 0.2.0 have none.
+/// The addresses and settings of a cluster's nodes. Backups of 0.2.0 have none.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Deployment {
@@ -42,7 +43,8 @@ pub struct Deployment {
     pub(crate) settings: SortedMap<u8, Settings>,
 }
 
-/// Whether a setting holds in a new cluster too. Identities, files, secrets and the layout of the groups are made anew.
+/// Whether a setting carries over to a new cluster. Identities, files, secrets and the layout of the groups
+/// are created afresh.
 fn is_kept(key: &str) -> bool {
     let is_new = ["node.id", "node.shards", "group.protocol", "group.f", "store.maxmemory"].contains(&key);
     let is_plain = knobs::find(key).is_some_and(|knob| !knob.secret && knob.kind != Kind::Path);
@@ -75,12 +77,13 @@ impl Deployment {
         }
     }
 
-    /// Whether a new cluster needs a password on loopback too. A backup of 0.3.0 restores there without one, as it did in that release.
+    /// Whether a new cluster needs a password even on loopback. A backup of 0.3.0 restores on loopback
+    /// without one, as it did in that release.
     pub fn keeps_password(&self) -> bool {
         self.settings.values().any(|settings| settings.contains_key(PASSWORD_KEY))
     }
 
-    /// The settings that have protected any of the nodes.
+    /// The security settings that any of the nodes had enabled.
     pub fn protections(&self) -> impl Iterator<Item = (&'static str, &'static str)> {
         let all = PROTECTIONS.into_iter().map(|(key, value, _)| (key, value));
         all.filter(|(key, value)| {
@@ -101,7 +104,8 @@ impl Deployment {
     }
 }
 
-/// Joins the nodes' reports. A value counts only if `needed` of them have it, so that faulty nodes cannot choose one.
+/// Combines the nodes' reports. A value counts only if `needed` of them have it, so that faulty nodes cannot
+/// choose one.
 pub(crate) fn confirmed_settings(reports: &[(u8, Settings)], needed: usize) -> SortedMap<u8, Settings> {
     let is_confirmed = |key: &String, value: &String| {
         needed.min(reports.len()) <= reports.iter().filter(|(_, other)| other.get(key) == Some(value)).count()

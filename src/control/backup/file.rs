@@ -26,7 +26,7 @@ const BLOCK: u8 = 2;
 const LAST_BLOCK: u8 = 3;
 const END: u8 = 4;
 const BLOCK_BYTES: usize = 1 << 20;
-/// Above the longest header, and the longest block that does not compress.
+/// Larger than the longest header, and than the longest incompressible block.
 const PAYLOAD_BYTES_MAX: usize = 16 << 20;
 
 /// The beginning of a backup.
@@ -39,12 +39,12 @@ pub struct Header {
     /// The cluster's shape.
     #[serde(flatten)]
     pub manifest: Manifest,
-    /// Its ids and regions.
+    /// The cluster's node ids and regions.
     #[serde(default)]
     pub locations: Locations,
 }
 
-/// The end of a frame.
+/// A position at the end of a frame.
 #[derive(Clone, Copy, Debug)]
 pub struct Position {
     /// The length of the file up to there.
@@ -158,7 +158,7 @@ pub struct Reader<R> {
     frames: Frames<R>,
     /// The file's header.
     pub header: Header,
-    /// The groups that have not begun.
+    /// The groups that have not been read yet.
     missing: BTreeSet<GroupId>,
     /// The first block of the current group, until it is read.
     first: Option<Block>,
@@ -267,7 +267,7 @@ impl<R: Read> Frames<R> {
         }
     }
 
-    /// `None` for the end frame.
+    /// Reads the next block. Returns `None` at the end frame.
     fn next_block(&mut self) -> Result<Option<Block>, Failure> {
         let (kind, payload) = self.next()?;
         match (kind, payload.split_first_chunk()) {

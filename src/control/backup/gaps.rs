@@ -4,7 +4,7 @@ use super::Manifest;
 use quorate_core::base::GROUP_ONE;
 use serde::{Deserialize, Serialize};
 
-/// The length of a reason. It keeps the list of all possible groups within one frame of the file.
+/// The maximum length of a reason. It keeps the list of all possible groups within one frame of the file.
 const REASON_BYTES_MAX: usize = 400;
 
 /// What could not be saved. The default is a complete backup.
@@ -19,7 +19,6 @@ pub struct Gaps {
 /// A group that is not in the backup.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Missing {
-    /// The group's id.
     pub id: u32,
     /// The name of its class.
     pub name: String,

@@ -23,7 +23,8 @@ pub struct Manifest {
     pub shards: u8,
     /// The number of native clients.
     pub clients: usize,
-    /// The replica sets of the active classes by rising `first_group`. The first has group 1, whose members are the nodes of the cluster.
+    /// The replica sets of the active classes, in ascending order of `first_group`. The first has group 1,
+    /// whose members are the nodes of the cluster.
     pub classes: Vec<ClassShape>,
 }
 
@@ -55,19 +56,19 @@ pub struct Locations {
     maxmemory: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     trust: Option<Trust>,
-    /// The classes whose nodes were named. Backups of 0.3.0 lack it.
+    /// The classes whose nodes the operator named explicitly. Backups of 0.3.0 lack this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     named: Option<BTreeSet<String>>,
     #[serde(default, skip_serializing_if = "is_unknown")]
     pub(crate) deployment: Deployment,
 }
 
-/// The parts of a [`Policy`] that hold in a new cluster too.
+/// The parts of a [`Policy`] that carry over to a new cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 struct Trust {
     healing: Option<u8>,
     users: [[u8; 32]; 2],
-    /// By the rank of the native client, because a new cluster numbers them without gaps.
+    /// The rules of each native client, by its rank, because a new cluster numbers clients without gaps.
     rules: Vec<(u8, Vec<u8>)>,
 }
 
@@ -162,15 +163,16 @@ impl Locations {
             let (writers, users) = (Writers { rules, ..Writers::default() }, users.map(Digest));
             Policy { healing: *healing, users, writers, ..Policy::new(GROUP_ONE, Default::default()) }
         });
-        // A restore writes `nodes` for other classes too, so the configuration must say which were named. The list also exempts
-        // the prefixes from the checks for a new class.
+        // A restore writes `nodes` for other classes too, so the configuration must say which classes had
+        // explicitly named nodes. The list also exempts the prefixes from the checks for a new class.
         let named = manifest.classes.iter().filter(|set| self.has_named_nodes(manifest, set));
         let has_prefixes = manifest.classes.iter().any(|set| !set.prefix.is_empty());
         policies.named_nodes =
             has_prefixes.then(|| named.map(|set| (set.name.clone(), Default::default())).collect());
         policies.encode()
     }
-    /// If the backup does not say, a class that leaves out a node is taken to have them, unless its regions or replicas explain that.
+    /// Whether a class had explicitly named nodes. If the backup does not say, this is assumed for a class
+    /// that leaves out a node, unless its regions or replica sets explain that.
     fn has_named_nodes(&self, manifest: &Manifest, set: &ClassShape) -> bool {
         match &self.named {
             Some(named) => named.contains(&set.name),
@@ -211,7 +213,7 @@ impl Locations {
 }
 
 impl Manifest {
-    /// The cluster with this catalog, in which group 1 has this membership.
+    /// The manifest of the cluster with this catalog, in which group 1 has this membership.
     pub fn of(config: &Resolved, catalog: &Catalog, membership: &Membership) -> Manifest {
         let shape = |class: &Class| {
             let is_default = class.first_group == GROUP_ONE;
@@ -268,7 +270,7 @@ impl Manifest {
         Ok(())
     }
 
-    /// The replica sets of the class that has this one.
+    /// All replica sets of the class that `set` belongs to.
     pub(crate) fn sets_of<'a>(&'a self, set: &'a ClassShape) -> &'a [ClassShape] {
         let mut classes = self.classes[1..].chunk_by(|one, next| one.name == next.name);
         classes
@@ -279,11 +281,11 @@ impl Manifest {
     pub(crate) fn partitions_of(&self, set: &ClassShape) -> u32 {
         self.sets_of(set).iter().map(|set| set.partitions).sum()
     }
-    /// The nodes of the cluster, by rising position.
+    /// The nodes of the cluster, in ascending order of position.
     pub fn nodes(&self) -> &[u8] {
         &self.classes[0].members
     }
-    /// All groups by rising id, each with its class.
+    /// All groups in ascending order of id, each with its class.
     pub fn groups(&self) -> impl Iterator<Item = (GroupId, &ClassShape)> {
         self.classes.iter().flat_map(|class| class.groups().map(move |group| (group, class)))
     }
@@ -310,7 +312,7 @@ impl ClassShape {
     pub fn groups(&self) -> impl Iterator<Item = GroupId> + use<> {
         (self.first_group..self.first_group + self.partitions).map(GroupId)
     }
-    /// How messages name one of its groups.
+    /// The name of one of the class's groups in messages.
     pub fn title(&self, group: GroupId) -> String {
         match self.partitions {
             1 => self.name.clone(),

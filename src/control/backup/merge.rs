@@ -26,7 +26,8 @@ pub(crate) fn merged(first: Store, second: Store) -> Store {
     // The result keeps the earlier time, so that one clock that is ahead expires nothing in a restored cluster.
     let (mut store, mut other) =
         if second.timestamp() < first.timestamp() { (second, first) } else { (first, second) };
-    // In both directions, because only the replica that has renewed a key can tell that the other was wrong to expire it.
+    // Merge in both directions, because only the replica that has renewed a key can tell that the other was
+    // wrong to expire it.
     other.merge_replica(&store);
     store.merge_replica(&other);
     store
@@ -104,7 +105,7 @@ impl Merger<'_> {
         Ok(())
     }
 
-    /// `preamble` is the first chunk of a snapshot.
+    /// Begins loading a replica's state. `preamble` is the first chunk of its snapshot.
     fn begin(&self, group: GroupId, preamble: &[u8]) -> Result<(Store, Loading), String> {
         let id = id_of(preamble).ok().filter(|id| id.group == group);
         let bits = bucket_bits_of(preamble).filter(|bits| (1..=BUCKET_BITS).contains(bits));

@@ -1,9 +1,12 @@
 //! Takes and restores backups. `docs/operating/backup.md` and `restore.md` describe the commands.
 //!
-//! - [`take`] writes a backup. `survey` finds the groups, `round` copies those that have a quorum, and [`merge`] the eventual ones.
-//! - [`restore`] turns old states into those of a new cluster, and [`class`] reads one class for a running cluster.
-//! - [`mod@file`] is the format. It holds a [`Manifest`], the shape of the cluster, its [`deployment`] and its [`Gaps`].
-//! - [`continuous`] ships checkpoints and the log all the time, and makes such a file from them.
+//! - [`take`] writes a backup. `survey` finds the groups, `round` copies those that have a quorum, and
+//!   [`merge`] merges the eventual ones.
+//! - [`restore`] turns old states into those of a new cluster, and [`class`] reads one class for a running
+//!   cluster.
+//! - [`mod@file`] is the file format. A file holds a [`Manifest`] with the shape of the cluster, its
+//!   [`deployment`] and its [`Gaps`].
+//! - [`continuous`] ships checkpoints and the log continuously, and builds a backup file from them.
 //! - [`protocol`] has the messages of the routes under `/backup`, which `admin::routes::backup` serves.
 
 pub mod class;
@@ -27,11 +30,11 @@ use super::members::{Failure, Kind};
 
 /// Receives the progress of long work. `()` ignores it.
 pub trait Progress {
-    /// The work has this many steps.
+    /// Reports the total number of steps.
     fn begin(&mut self, _steps: usize) {}
-    /// One step is done.
+    /// Reports that one step is done.
     fn step(&mut self) {}
-    /// This many more bytes are processed.
+    /// Reports that this many more bytes are processed.
     fn add_bytes(&mut self, _bytes: usize) {}
 }
 

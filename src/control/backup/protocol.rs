@@ -1,7 +1,8 @@
 //! The messages between `ctl backup` and a node.
 //!
-//! `POST /backup/survey` returns a [`Survey`]. `POST /backup/capture` takes a `CaptureRequest` and returns [`Frame`]s until it closes
-//! the connection. The frames of one group are contiguous, and groups come in any order.
+//! `POST /backup/survey` returns a [`Survey`]. `POST /backup/capture` takes a `CaptureRequest` and returns
+//! [`Frame`]s until it closes the connection. The frames of one group are contiguous, and groups come in any
+//! order. A state is captured when a *marker*, a read of a random key, executes.
 //!
 //! ```text
 //! frame    kind u8 · group u32 · length u32 · payload        (little endian)
@@ -30,7 +31,7 @@ pub(crate) const CAPTURE_PATH: &str = "/backup/capture";
 pub const GROUPS_PER_REQUEST_MAX: usize = 256;
 /// The longest payload of a frame.
 pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
-/// A node that works sends a frame every second.
+/// A working node sends a frame every second.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// How long a source may send no data, and how long verifiers may take beyond ten times the source's time.
 pub(super) const STALL_MAX: Duration = Duration::from_secs(30);
@@ -86,7 +87,7 @@ pub enum Role {
     Verifier([u8; 32]),
 }
 
-/// What replicas compare of a captured state.
+/// The summary of a captured state that replicas compare.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Fingerprint {
     /// The state digest.
@@ -129,7 +130,8 @@ impl Fingerprinting {
 /// One message in the answer to a `CaptureRequest`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Frame {
-    /// The node waits for the markers, or works. It is the first frame, and is repeated while there is no other.
+    /// The node is waiting for the markers, or is working. This is the first frame, and is repeated while
+    /// there is no other.
     Alive,
     /// From the source: the next bytes of a snapshot.
     Chunk(GroupId, Bytes),
@@ -192,7 +194,7 @@ fn take<const N: usize>(from: &mut impl Read) -> io::Result<[u8; N]> {
 /// The reading end of a capture.
 pub(super) struct Transfer {
     body: env::Body,
-    /// The groups that have not ended, and the one that has begun.
+    /// The groups that have not ended. `current` is the one in progress.
     expected: BTreeSet<GroupId>,
     current: Option<GroupId>,
 }
@@ -225,7 +227,7 @@ impl Transfer {
         Frame::read(&mut Read::chain(&header[..], &payload[..]))
     }
 
-    /// The next piece from a source, or `None` after its last group.
+    /// The next item from a source, or `None` after its last group.
     pub async fn next_item(&mut self) -> Result<Option<(GroupId, CaptureItem)>, String> {
         let began = env::now();
         while !self.expected.is_empty() {

@@ -24,12 +24,12 @@ use std::sync::Arc;
 /// The smallest group that tolerates a Byzantine member.
 pub const BYZANTINE_NODES_MIN: usize = 4;
 
-/// Makes the first state of each group of a new cluster.
+/// Creates the initial state of each group of a new cluster.
 #[derive(Clone)]
 pub struct Seeder {
     groups: Arc<Groups>,
     router: Arc<Router>,
-    /// Where a group's long values go if they are too many for memory.
+    /// Where a group's long values go if they do not fit into memory.
     pub(crate) values: Option<Arc<ValuesOf>>,
     only: Option<NodeId>,
 }
@@ -40,7 +40,7 @@ type ValuesOf = dyn Fn() -> Arc<Values> + Send + Sync + std::panic::RefUnwindSaf
 pub struct Seed {
     /// The snapshot.
     pub id: SnapshotId,
-    /// The nodes that get it.
+    /// The nodes that get the snapshot.
     pub members: NodeSet,
     /// The shard whose log gets `records`.
     pub shard: u8,
@@ -55,7 +55,7 @@ impl Seeder {
         Seeder { router: Arc::new(Router::new(groups.catalog.clone())), groups, values: None, only: None }
     }
 
-    /// Makes `restore` skip the groups of which this node is no member.
+    /// Makes `restore` skip the groups of which this node is not a member.
     #[must_use]
     pub fn only_for(self, node: NodeId) -> Seeder {
         Seeder { only: Some(node), ..self }
@@ -70,7 +70,7 @@ impl Seeder {
         self.only.is_none_or(has_member)
     }
 
-    /// The ids of the new groups, rising.
+    /// The ids of the new groups, in ascending order.
     pub fn groups(&self) -> impl Iterator<Item = GroupId> {
         self.groups.all.keys().copied()
     }
@@ -187,7 +187,8 @@ pub fn keep_regions(
     Ok(regions)
 }
 
-/// A class in a cluster of `nodes` nodes. It keeps the number of its members, and their ranks among the old nodes where those exist.
+/// The definition of a class in a cluster of `nodes` nodes. It keeps its number of members, and their ranks
+/// among the old nodes where those ranks exist.
 fn definition(class: &ClassShape, old_nodes: &[u8], nodes: usize) -> Result<Definition, Failure> {
     if class.is_byzantine() && nodes < BYZANTINE_NODES_MIN {
         let (name, protocol, plural) = (&class.name, &class.protocol, if nodes == 1 { "" } else { "s" });

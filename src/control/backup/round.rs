@@ -1,8 +1,9 @@
 //! [`Fetcher`]: copies a few groups with the same members into the backup.
 //!
-//! One member, the *source*, sends the snapshots. For a Byzantine-tolerant group the other members, the *verifiers*, capture the state at
-//! the same marker, and a snapshot is kept only if f + 1 members have its digest. One of them is correct, and it executed a marker that
-//! was chosen after the command began, so the snapshot is genuine and fresh. Whatever fails is tried again with the next source.
+//! One member, the *source*, sends the snapshots. For a Byzantine-tolerant group the other members, the
+//! *verifiers*, capture the state at the same *marker*, a read of a random key. A snapshot is kept only if
+//! f + 1 members have its digest. One of them is correct, and it executed a marker that was chosen after the
+//! command began, so the snapshot is genuine and fresh. Groups that fail are retried with the next source.
 
 use super::Progress;
 use super::file::Writer;
@@ -173,7 +174,7 @@ struct Verifier {
 }
 
 impl Verifiers {
-    /// Returns once the nodes wait for the marker.
+    /// Returns once the nodes are waiting for the marker.
     pub async fn start(
         nodes: Vec<Node>,
         groups: &BTreeSet<GroupId>,
@@ -239,7 +240,7 @@ impl Verifiers {
         self.all.iter().filter_map(move |one| Some((&one.node, (*one.reports.get(&group)?)?)))
     }
 
-    /// Fails if a source that has sent `bytes` in `elapsed` should not go on.
+    /// Fails if a source that has sent `bytes` in `elapsed` should be abandoned.
     fn check_transfer(
         &self,
         group: GroupId,
@@ -247,7 +248,8 @@ impl Verifiers {
         bytes: u64,
         elapsed: Duration,
     ) -> Result<(), String> {
-        // A source that withholds the marker gets no reports that would bound it, but the verifiers give up.
+        // If a source withholds the marker, no reports arrive to bound its transfer, but the verifiers time
+        // out.
         let may_confirm = |one: &&Verifier| one.reports.get(&group).map_or(!one.has_ended, Option::is_some);
         let votes = 1 + self.all.iter().filter(may_confirm).count();
         if votes < needed {
@@ -270,7 +272,8 @@ impl Verifiers {
         largest.filter(|_| needed <= self.reports(group).count()).unwrap_or(u64::MAX)
     }
 
-    /// Waits until `needed` members, the source included, have the fingerprint `own`. Adds to `differing` whoever contradicts that many.
+    /// Waits until `needed` members, including the source, have the fingerprint `own`. Adds any member that
+    /// contradicts `needed` others to `differing`.
     async fn confirm(
         &mut self,
         group: GroupId,

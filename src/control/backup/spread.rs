@@ -1,5 +1,5 @@
-//! Copies a class with transactions whose partitions lie on different nodes. All sources wait for one marker, which one node then sends
-//! through every partition's log under a barrier.
+//! Copies a class with transactions whose partitions are on different nodes. All sources wait for one marker,
+//! which one node then sends through every partition's log under a barrier.
 
 use super::protocol::{BARRIER_PATH, Role, STALL_MAX, Transfer};
 use super::round::{AttemptError, Fetcher, Remaining, Verifiers};

@@ -11,7 +11,7 @@ use quorate_runtime::http::client::ClientError;
 use quorate_runtime::http::token::Token;
 use std::time::Duration;
 
-/// Longer than a node tries to reach group 1.
+/// Longer than the time for which a node tries to reach group 1.
 const SURVEY_WAIT: Duration = Duration::from_secs(12);
 
 /// Which cluster to back up, and how.
@@ -29,7 +29,7 @@ pub struct Request<'a> {
 /// A node that has answered.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Node {
-    /// The position that it claims.
+    /// The position that the node claims.
     pub id: u8,
     pub address: String,
 }
@@ -54,7 +54,7 @@ impl Cluster {
 struct Answers {
     asked: usize,
     surveys: Vec<(String, Survey)>,
-    /// One for each of `surveys`.
+    /// One for each element of `surveys`.
     locations: Vec<Locations>,
     settings: Vec<(u8, quorate_core::base::SortedMap<String, String>)>,
     errors: Vec<ClientError>,
@@ -135,7 +135,7 @@ impl Answers {
         for (address, reply) in addresses.into_iter().zip(replies) {
             match reply {
                 Ok(SurveyReply { survey, mut locations }) => {
-                    // They differ among the nodes, unlike the rest.
+                    // Settings differ among the nodes, unlike the rest of `locations`.
                     let own = std::mem::take(&mut locations.deployment.settings).remove(&survey.node);
                     answers.settings.extend(own.map(|own| (survey.node, own)));
                     answers.surveys.push((address.clone(), survey));
@@ -179,7 +179,8 @@ impl Answers {
         locations
     }
 
-    /// The number of equal answers that include a correct node's. It uses the median size, which one node cannot choose.
+    /// The number of equal answers that must include a correct node's. It uses the median cluster size, which
+    /// one node cannot choose.
     fn weak_quorum(&self) -> usize {
         let mut sizes: Vec<usize> = self.surveys.iter().map(|(_, one)| one.manifest.nodes().len()).collect();
         sizes.arrange();
@@ -240,7 +241,7 @@ impl Answers {
 async fn ask(address: &str, token: &Token) -> Result<SurveyReply, ClientError> {
     let reply = env::Client::new(address, SURVEY_WAIT, Some(token.clone())).post(SURVEY_PATH).await.map_err(
         |error| match error {
-            // The request changes nothing.
+            // The request changes nothing, so an unknown outcome is just a broken connection.
             ClientError::Unknown { address, error } => ClientError::Broken { address, error },
             other => other,
         },

@@ -16,7 +16,8 @@ use quorate_store::HashKey;
 use std::collections::BTreeSet;
 use std::io;
 
-/// The logical size of the groups that are captured together. A node may have to keep a copy of them until they are sent.
+/// The most logical bytes that are captured together. A node may have to keep a copy of them until they are
+/// sent.
 const ROUND_BYTES_MAX: u64 = 64 << 20;
 
 /// A backup that has been written.
@@ -84,7 +85,7 @@ async fn write_backup(
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Shape<'a> {
     members: &'a [u8],
-    /// The members that must report the same state.
+    /// The number of members that must report the same state.
     needed: usize,
     quorum: usize,
     is_eventual: bool,
@@ -109,7 +110,8 @@ struct Round<'a> {
     shape: Shape<'a>,
     groups: SortedMap<GroupId, &'a ClassShape>,
     bytes: u64,
-    /// They are the partitions of a class with transactions, so they must be captured at one barrier.
+    /// Whether the groups are the partitions of a class with transactions, which must be captured at one
+    /// barrier.
     is_whole: bool,
 }
 
@@ -125,7 +127,8 @@ impl Round<'_> {
     }
 }
 
-/// The rounds that may lack a quorum come first, so that a backup fails before it has copied much.
+/// Divides the groups into rounds. Those that may lack a quorum come first, so that a backup fails before it
+/// has copied much.
 fn rounds(cluster: &Cluster) -> Vec<Round<'_>> {
     let (mut rounds, mut filling) = (Vec::<Round<'_>>::new(), SortedMap::new());
     for (group, class) in cluster.manifest.groups() {

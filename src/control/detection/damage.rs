@@ -1,6 +1,7 @@
 //! [`DamageReports`]: makes a node a suspect for a while after it has found damaged files.
 //!
-//! A node accuses only itself, so no quorum of observers is needed. Its message is one byte, which the analyst's messages never begin with.
+//! A node accuses only itself, so no quorum of observers is needed. Its message is a single byte with which
+//! no message of the analyst begins.
 
 use quorate_core::base::SortedMap;
 use quorate_learn::detect::{Cause, Now, Report, Suspect, Suspicion, THRESHOLD};
@@ -12,14 +13,14 @@ const LIFETIME_US: u64 = 5_000_000;
 
 #[derive(Default)]
 pub(super) struct DamageReports {
-    /// The findings of this node, and until when it reports them.
+    /// This node's number of findings, and until when it reports them.
     own: (u64, u64),
     /// By node: since when it has reported damage, by the wall clock, and until when that counts.
     heard: SortedMap<u8, (u64, u64)>,
 }
 
 impl DamageReports {
-    /// Returns whether to send the message. A suspended replica is damage for as long as it waits.
+    /// Returns whether to send the message. A suspended replica counts as damage for as long as it waits.
     pub fn is_due(&mut self, now: Now, findings: u64, is_suspended: bool) -> bool {
         if self.own.0 < findings {
             self.own = (findings, now.us + REPEAT_US);

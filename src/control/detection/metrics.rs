@@ -8,7 +8,7 @@ use quorate_runtime::meter::{Metered, Report};
 
 pub(super) struct Metrics {
     directory: Directory,
-    /// By cause.
+    /// Indexed by cause.
     pub suspicions: [SharedCounter; Cause::ALL.len()],
     pub rounds: SharedCounter,
 }

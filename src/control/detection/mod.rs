@@ -27,7 +27,8 @@ pub struct Driver {
     damage: damage::DamageReports,
     metrics: Arc<Metrics>,
     events: EventSink,
-    /// The version of the catalog that was last read, and whether it has a Byzantine-tolerant group.
+    /// The version of the catalog that was last read, and whether that catalog has a Byzantine-tolerant
+    /// group.
     catalog: (u64, bool),
     /// The suspicions that were logged, by their subject.
     logged: SortedMap<String, Cause>,

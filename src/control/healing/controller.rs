@@ -1,8 +1,9 @@
-//! The healing task. On every node it watches the links and ends expired restrictions. On the controller it also steps the state machine.
+//! The healing task. On every node it watches the links and ends expired restrictions. On the controller it
+//! also steps the state machine, whose state is the *register* in group 1.
 //!
-//! The controller is the voter with data at the lowest position that is neither unreachable, suspected nor convicted. Nodes can disagree
-//! about that for a moment. It is safe, because each change of the state is a compare-and-set in group 1, and nothing is done before its
-//! change has committed.
+//! The controller is the voter with data at the lowest position that is not unreachable, suspected or proven
+//! faulty. Nodes can briefly disagree about that. This is safe, because each change of the state is a
+//! compare-and-set in group 1, and nothing is done before its change has committed.
 
 use super::policy::machine;
 use super::policy::state::{Phase, Running, State};
@@ -20,7 +21,8 @@ use quorate_store::commands::system::audit::{EVENTS_MAX, Event, Register, Reques
 use std::time::{Duration, Instant};
 
 const TICK: Duration = Duration::from_millis(250);
-/// The pause between two rounds while a decision is near, and while the controller only keeps watch.
+/// The pause between two rounds while a decision is near. `CALM_PAUSE` applies while the controller only
+/// monitors.
 const BUSY_PAUSE: Duration = Duration::from_millis(400);
 const CALM_PAUSE: Duration = Duration::from_secs(2);
 /// How often a calm controller reads a register that may have changed, in case it has missed a notification.
@@ -32,15 +34,16 @@ type Outcome = Result<String, String>;
 
 struct Controller {
     host: Host,
-    /// The register's version and value, as last read.
+    /// The register's version, as last read. `state` is its value.
     version: u64,
     state: State,
-    /// When it was read, and group 1's applied slot then. `None` once it may be stale.
+    /// When the register was read, and group 1's applied slot at that time. `None` once the value may be
+    /// stale.
     read: Option<(Instant, u64)>,
     /// A change whose outcome is unknown. It is repeated before anything else.
     uncommitted: Option<(State, Vec<Event>)>,
     survey: Survey,
-    /// When the last round ended, and the troubled nodes then. `None` if the next is due.
+    /// When the last round ended, and the troubled nodes at that time. `None` if the next round is due.
     round: Option<(Instant, NodeSet)>,
     job: Option<(Running, Task<Outcome>)>,
     finished: Option<(Running, Outcome)>,
@@ -48,7 +51,7 @@ struct Controller {
     /// Since when this node has had no quorum, and whether it has raised the alert.
     no_quorum: Option<(Instant, bool)>,
     notes: SortedMap<String, Instant>,
-    /// The catalog's version, the epoch and the sound nodes for which the tolerances were computed.
+    /// The catalog's version, the epoch and the healthy nodes for which the tolerances were computed.
     counted: Option<(u64, u64, NodeSet)>,
 }
 
@@ -74,7 +77,8 @@ pub(super) async fn run(host: Host) {
     }
 }
 
-/// Posted scores do not count, because a Byzantine member has the admin token and could vote twice.
+/// Whether a quorum of members accuses `node`. Posted scores do not count, because a Byzantine member has the
+/// admin token and could vote twice.
 fn is_accused_by_members(report: &Report, node: NodeId) -> bool {
     report.suspects.iter().any(|it| it.node == node.0 && report.quorum <= it.observers.len())
 }
@@ -111,7 +115,8 @@ impl Controller {
         (self.read, self.round, self.uncommitted, self.survey) = (None, None, None, Survey::default());
     }
 
-    /// Updates this node's own observations. Returns the nodes that it does not reach, and all that it holds for faulty.
+    /// Updates this node's own observations. Returns the nodes that it does not reach, and all that it
+    /// considers faulty.
     fn look(&mut self, now: &Membership, report: &Report) -> (NodeSet, NodeSet) {
         let Host { status, probe, access, .. } = &self.host;
         let (facts, me) = (status.facts(), self.host.config().node.id);
@@ -155,7 +160,8 @@ impl Controller {
         }
     }
 
-    /// Reads the register from this node's replica, unless that is known. A stale value costs only a failed compare-and-set.
+    /// Reads the register from this node's replica, unless the cached value is still fresh. A stale value
+    /// costs only a failed compare-and-set.
     async fn read_register(&mut self, age_max: Duration) -> Option<()> {
         let applied = self.host.directory().latest().first().store.applied.get();
         if self.read.is_none_or(|(at, then)| age_max <= env::since(at) && then != applied) {
@@ -194,7 +200,8 @@ impl Controller {
         }
     }
 
-    /// Records the anomalies that are not a node's. The explanations of workers and clients hold user data, and are left out.
+    /// Records the anomalies of links, workers and clients. The explanations for workers and clients hold
+    /// user data, and are left out.
     async fn note(&mut self, report: &Report, now: &Membership, is_controller: bool) {
         let me = self.host.config().member_id();
         let links = report
@@ -225,7 +232,8 @@ impl Controller {
         }
     }
 
-    /// Records whose writes zero trust has refused. Older refusals come from entries that the node replays.
+    /// Records the senders whose writes zero trust has refused. Old refusals are ignored, because they come
+    /// from entries that the node replays.
     fn note_refusals(&mut self, now: &Membership) {
         let refusals = self.host.directory().routes().latest().front_ends.users().take_refusals();
         for (sender, _) in
@@ -260,7 +268,8 @@ impl Controller {
         let (host, me) = (&self.host, self.host.config().node.id);
         self.survey.ask(host, &self.state, now).await;
         self.round = Some((env::now(), troubled));
-        // If only the link to a lower node is broken, both take themselves for the controller. The higher one yields.
+        // If only the link to a lower node is broken, both consider themselves the controller. The higher one
+        // yields.
         let (report, proven) = (
             host.directory().detection().report(),
             redundancy::proven_faulty(&host.status, host.directory()),
@@ -314,7 +323,7 @@ impl Controller {
         }
     }
 
-    /// Commits a change with its events, and announces them if it has won.
+    /// Commits a change with its events, and announces the events if the compare-and-set succeeds.
     async fn commit(&mut self, next: State, events: Vec<Event>) {
         let (value, (atomic, rest)) = (next.encode(), events.split_at(events.len().min(EVENTS_MAX)));
         let swap = Request::Swap { version: self.version, value: &value, events: atomic };

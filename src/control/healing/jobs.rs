@@ -28,14 +28,15 @@ use std::time::Duration;
 
 /// How long a change may make no progress.
 const WAIT: Duration = Duration::from_secs(60);
-/// Clients wait twice as long for a resize before they get errors.
+/// A resize counts as abandoned after this long without a change. Clients wait twice as long before they get
+/// errors.
 const ABANDONED_AFTER: Duration = Duration::from_secs(5);
 /// How long the spare of a Byzantine-tolerant cluster may take to fetch the state.
 const STATE_WITHIN: Duration = Duration::from_secs(600);
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Returns the outcome, or why there is none. `drained` are the nodes that must not lead.
+/// Runs an action. Returns its outcome, or why it failed. `drained` are the nodes that must not lead.
 pub(super) async fn run(
     host: &Host,
     action: &Action,
@@ -70,7 +71,7 @@ pub(super) async fn run(
         }
         Action::Replace { node, spare } => {
             let old = MemberId::new(*node).ok_or("0 is not a node id")?;
-            // The decision may be that of an earlier controller.
+            // An earlier controller may have begun this replacement.
             let has_begun = is_unfinished(host, action) || catalog.has_departed(old);
             if !has_begun && works(host, old).await {
                 return Err(format!("node {old} is running again, and stays a member"));
@@ -88,7 +89,7 @@ fn member(host: &Host, id: MemberId) -> Option<Member> {
     now.members.iter().find(|it| it.id == id.position() && plan::is_member(id, now)).cloned()
 }
 
-/// Whether this member's process works, as far as its word counts.
+/// Whether this member reports that it is working. A member that is proven faulty is not believed.
 async fn works(host: &Host, id: MemberId) -> bool {
     let proven = redundancy::proven_faulty(&host.status, host.directory());
     let Some(member) = member(host, id).filter(|it| !proven.contains(it.id)) else { return false };
@@ -143,7 +144,8 @@ async fn submit(host: &Host, request: &Request, signer: Signer<'_>) -> Result<St
     outcome.map(|outcome| outcome.summary).map_err(|stopped| stopped.failure.message)
 }
 
-/// Starts again if the operator renews the approval meanwhile, because shares of two approvals do not fit together.
+/// Runs an approved replacement. Starts again if the operator renews the approval meanwhile, because shares
+/// of two approvals cannot be combined.
 async fn replace_approved(host: &Host, old: MemberId, spare: u32) -> Result<String, String> {
     let first = || shares::read(&host.config().node.dir, (spare, old.get()), 0);
     loop {
@@ -155,7 +157,8 @@ async fn replace_approved(host: &Host, old: MemberId, spare: u32) -> Result<Stri
     }
 }
 
-/// Submits the replacement again whenever it has stopped for a signature that the members have then released.
+/// Submits the replacement repeatedly. Whenever it stops for lack of a signature, this collects the members'
+/// shares of that signature.
 async fn replay(host: &Host, old: MemberId, spare: u32) -> Result<String, String> {
     let read = |index| shares::read(&host.config().node.dir, (spare, old.get()), index);
     let missing = "the controller has no approval of it; use `quorate ctl members replace`";
@@ -221,7 +224,7 @@ async fn collect(
     }
 }
 
-/// Without learners, a node is a member before it has the state.
+/// Waits until the new node serves. Without learners, a node is a member before it has the state.
 async fn await_service(host: &Host, new: &Joiner) -> Result<String, String> {
     let client = host.client(&new.member.admin, HTTP_TIMEOUT);
     let serves = async || has_learners(host.config()) || client.get("/readyz").await.is_ok();

@@ -1,13 +1,18 @@
-//! Runs the state machine of `policy` in a node. One node at a time is the *controller*, and all nodes answer it.
+//! Runs healing, the automatic response to failed nodes, with the state machine of `policy`. One node at a
+//! time is the *controller*, and all nodes answer it. Its state is kept in the *register*, a replicated value
+//! in group 1.
 //!
-//! - `status::healing`: this node's own part. It watches its links, applies restrictions, and reports an `Observation`.
-//! - `controller`: the task that steps the machine and commits each change to the register. `survey` builds its view.
+//! - `status::healing`: this node's own part. It watches its links, applies restrictions, and reports an
+//!   `Observation`.
+//! - `controller`: the task that steps the machine and commits each change to the register. `survey` builds
+//!   its view.
 //! - `jobs`: the actions that change members or groups, as requests to the control plane.
 //! - `redundancy`: how many more nodes each class can lose. `readiness`: whether a spare could replace one.
 //! - [`standby`]: how a spare of a Byzantine-tolerant cluster follows the members while it waits.
-//! - [`spares`]: the operator's approvals. `signers` records and replays their signatures, and `shares` stores this node's parts.
+//! - [`spares`]: the operator's approvals. `signers` records and replays their signatures, and `shares`
+//!   stores this node's parts.
 //!
-//! A healthy cluster without spares sends nothing for this.
+//! A healthy cluster without spares sends no messages for healing.
 
 mod controller;
 mod jobs;
@@ -42,7 +47,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What the tasks of healing reach the node and its peers through.
+/// The handles through which the healing tasks reach the node and its peers.
 #[derive(Clone)]
 struct Host {
     status: Arc<Status>,

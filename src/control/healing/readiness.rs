@@ -1,4 +1,5 @@
-//! Whether a spare could replace a member. The controller checks that all the time, and not only once a member is lost.
+//! Checks whether a spare could replace a member. The controller does this continuously, not only once a
+//! member is lost.
 
 use super::policy::Spare;
 use super::policy::presigned::Presigned;
@@ -19,17 +20,17 @@ const ANSWER_WITHIN: Duration = Duration::from_millis(1500);
 const BY_HAND: &str = "replace it with `quorate ctl members replace`";
 const ADD_AGAIN: &str = "repeat `quorate ctl members add --role spare`";
 
-/// What a running spare says of itself.
+/// A running spare's report about itself.
 pub(super) struct Answer {
     pub region: Option<String>,
-    /// Of one that waits with `--standby`: the newest epoch that it can verify.
+    /// For a spare that waits with `--standby`, the newest epoch that it can verify.
     verified_epoch: Option<u64>,
 }
 
 /// The answers of the spares that run, by id.
 pub(super) type Answers = SortedMap<u32, Answer>;
 
-/// `None` unless this very spare answers at its address.
+/// Queries a spare. Returns `None` unless exactly this spare answers at its address.
 async fn ask(client: Client, spare: &Spare, config: &Resolved) -> Option<Answer> {
     let get = async |path| serde_json::from_str::<Value>(&client.get(path).await.ok()?.body).ok();
     let is_it = |it: &Value| it["cluster"] == config.cluster.id.to_string() && it["id"] == spare.id;
@@ -48,7 +49,7 @@ pub(super) async fn ask_all(host: &Host, spares: &[Spare]) -> Answers {
     env::join_all(answers).await.into_iter().flatten().collect()
 }
 
-/// What the checks start from.
+/// The inputs of the readiness checks.
 pub(super) struct Readiness<'a> {
     pub host: &'a Host,
     pub now: &'a Membership,
@@ -57,7 +58,7 @@ pub(super) struct Readiness<'a> {
 }
 
 impl Readiness<'_> {
-    /// Why a waiting spare could replace no member, or not all that it is approved for.
+    /// Why a waiting spare could not replace any member, or not every member that it is approved for.
     pub fn problem(&self, spare: &Spare) -> Option<String> {
         let now = self.now;
         let id =
@@ -114,7 +115,8 @@ impl Readiness<'_> {
         Err(format!("{why}, or {BY_HAND}"))
     }
 
-    /// A replacement that has begun has removed the node's region from the catalog, and its spare was checked then.
+    /// Whether the spare is in the region of `old`. A replacement that has begun has removed the node's
+    /// region from the catalog, and its spare was checked at that time.
     fn is_in_region(&self, spare: &Spare, old: NodeId) -> bool {
         let own = self.answers.get(&spare.id).and_then(|answer| answer.region.as_deref());
         self.host.directory().latest().catalog.regions.of(old).is_none_or(|region| own == Some(region))
@@ -154,7 +156,8 @@ impl Readiness<'_> {
             || is_unfinished(self.host, &Action::Replace { node: self.now.id_at(old).get(), spare: spare.id })
     }
 
-    /// A member that was down during the approval has no shares of it.
+    /// Describes the problem if too many members lack shares of the approval, for example because they were
+    /// down when it was given.
     fn lack_of_shares(&self, spare: &Spare, old: NodeId) -> Option<String> {
         let first = self.approval(spare, old)?;
         let wanted = (spare.id, first.replacement.node, first.fingerprint());

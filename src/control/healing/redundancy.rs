@@ -12,7 +12,7 @@ use quorate_replica::groups::Directory;
 use quorate_replica::status::Status;
 use serde_json::{Value, json};
 
-/// The classes that one warning names.
+/// The most classes that one warning names.
 const NAMED_MAX: usize = 4;
 
 /// The members that this node does not reach.
@@ -26,15 +26,16 @@ pub(super) fn down(status: &Status, report: &Report, now: &Membership) -> NodeSe
         .collect()
 }
 
-/// Whether `me` itself gets no answer from an unreachable node. The verdict alone can rest on one broken link and f false accusers.
+/// Whether `me` itself gets no answer from a node that is suspected to be unreachable. The suspicion alone
+/// can rest on one broken link and f false accusers.
 pub(super) fn has_lost(report: &Report, me: NodeId, node: NodeId) -> bool {
     let own = report.matrix.iter().filter(|row| row.observer == Some(me.0));
     report.suspects.iter().any(|it| it.node == node.0 && it.suspicion.cause == Cause::Unreachable)
         && own.flat_map(|row| &row.opinions).any(|it| it.node == node.0 && it.cause == Cause::Unreachable)
 }
 
-/// The members against which this node holds proof. Proof names a position, so where that has had an earlier holder, it must verify
-/// with the present one's key.
+/// The members against which this node holds proof. A proof names a position, so if that position had an
+/// earlier holder, the proof must verify with the current holder's key.
 pub fn proven_faulty(status: &Status, directory: &Directory) -> NodeSet {
     let now = &directory.membership().latest().membership;
     let proofs = status

@@ -1,7 +1,9 @@
-//! This node's parts of presigned replacements, in the directory `presigned` of its data directory.
+//! Stores this node's shares of the replacements that the operator has signed in advance, in the directory
+//! `presigned` of its data directory.
 //!
-//! The first stage is the file `SPARE-NODE.json`, and the others are `SPARE-NODE.INDEX`. The first is stored last, so it exists only
-//! for a complete approval. During a renewal the previous one is `SPARE-NODE.void`, which still shows that the operator knows the spare.
+//! The first stage is the file `SPARE-NODE.json`, and the others are `SPARE-NODE.INDEX`. The first is stored
+//! last, so it exists only for a complete approval. During a renewal the previous first stage is
+//! `SPARE-NODE.void`, which still shows that the operator knows the spare.
 
 use super::policy::presigned::{Presigned, Replacement};
 use quorate_runtime::fs;

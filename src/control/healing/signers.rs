@@ -1,5 +1,9 @@
-//! The two stand-ins for the operator's key. [`Recorder`] keeps the signatures of a rehearsed replacement, and [`Replayer`] gives them
-//! to the control plane when the replacement is due. Neither does I/O.
+//! Two implementations of `Operator` that let healing replace a node without the operator's key. [`Recorder`]
+//! collects the signatures that the operator makes during a dry run of the replacement. [`Replayer`] later
+//! gives these signatures to the control plane for the real replacement. Neither does I/O.
+//!
+//! A stage is a set of signatures that the members release together. A dealing is a threshold key whose
+//! shares are encrypted to their recipients.
 
 use super::policy::Spare;
 use super::policy::presigned::{Stage, Terms, message_id};
@@ -11,7 +15,8 @@ use quorate_core::crypto::threshold::{Dealing, Recipients};
 use quorate_core::crypto::{HybridSignature, SigningKey, VerifyingKey};
 use std::sync::Mutex;
 
-/// The signatures of one stage. With their messages and the seal, in hexadecimal, they must fit into one request body.
+/// The limit on the signatures of one stage. They must fit into one request body in hexadecimal, together
+/// with their message digests and the operator's signature of the stage.
 const STAGE_BYTES_MAX: usize = 12 << 10;
 
 pub(super) struct Recorder<'a> {
@@ -22,10 +27,10 @@ pub(super) struct Recorder<'a> {
 }
 
 struct Recorded {
-    /// The version that the rehearsal has reached.
+    /// The catalog version that the dry run has reached.
     catalog: Catalog,
     digest: String,
-    /// Each with its signatures.
+    /// The stages so far, each with its concatenated signatures.
     stages: Vec<(Stage, Vec<u8>)>,
     dealings: Vec<Dealing>,
 }
@@ -38,7 +43,7 @@ impl<'a> Recorder<'a> {
         Recorder { key, number: key.number(), base: catalog.version, recorded: Mutex::new(recorded) }
     }
 
-    /// Each stage with its signatures.
+    /// Returns the stages, each with its concatenated signatures.
     pub fn finish(self, new: &Joiner) -> Vec<(Stage, Vec<u8>)> {
         let mut recorded = lock(&self.recorded);
         let terms = Terms {
@@ -116,7 +121,7 @@ pub(super) struct Replayer {
 }
 
 impl Replayer {
-    /// It has no signature yet.
+    /// Creates a replayer that has no signatures yet.
     pub fn new(public: VerifyingKey, terms: &Terms) -> Replayer {
         let dealings = terms.dealings.iter().filter_map(|text| Dealing::parse(text)).collect();
         Replayer {
@@ -132,7 +137,7 @@ impl Replayer {
         lock(&self.released).extend(signatures);
     }
 
-    /// The message for whose signature the change has stopped.
+    /// Takes the id of the message whose missing signature has stopped the replacement.
     pub fn take_wanted(&self) -> Option<String> {
         lock(&self.wanted).take()
     }

@@ -1,4 +1,8 @@
-//! The operator's side of spares: registers one, approves its replacements in advance, and renews the approvals after a change.
+//! The operator's commands for spares. A spare is a node that waits to replace a failed member.
+//!
+//! This file registers a spare, signs its replacements in advance (an approval), and renews the approvals
+//! after the cluster has changed. The signatures are split into secret shares, and each member stores one
+//! share.
 
 use super::policy::Spare;
 use super::policy::presigned::{Presigned, Replacement};
@@ -19,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::time::Duration;
 
-/// How long a node may lag behind the change that has just ended.
+/// How long a node may take to learn of a change that has just finished.
 const LAG_MAX: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -51,7 +55,8 @@ async fn register(control: &Control<'_>, new: &Joiner) -> Result<Vec<String>, Fa
             plan::check_new(new.id, &new.member, &now).map_err(|why| Failure::new(Kind::Usage, why))?;
         }
         notes = match approve(control, &now, new, &[]).await {
-            // Such a cluster takes a spare without the operator's key. An outage is no reason to go without the approval.
+            // A cluster with learners accepts a spare without the operator's key. But an outage is returned
+            // as an error, because it is no reason to skip the approval.
             Err(why)
                 if has_learners(config) && matches!(why.kind, Kind::Usage | Kind::CheckFailed | Kind::Io) =>
             {
@@ -92,7 +97,8 @@ async fn try_renew(control: &Control<'_>) -> Result<Vec<String>, Failure> {
     }
     let now = control.members().await?;
     answers = ask_all(&admins(&now).collect::<Vec<_>>(), "/healing/approvals", config).await;
-    // Any member can register a spare, so the key signs only for one that a correct member has seen it approve.
+    // Any member can register a spare. So the operator's key signs only for a spare that enough members
+    // report as approved before to include a correct member.
     let attested = |field: &str| {
         let lists = || answers.iter().filter_map(|(_, answer)| answer[field].as_array());
         let mut items = Vec::new();
@@ -132,8 +138,8 @@ fn unapproved(new: &Joiner, why: &str) -> String {
     )
 }
 
-/// Signs the replacement of each voter by the spare, and gives the other members their shares. It keeps the approvals that are current
-/// according to `answers`, because healing may be about to use them.
+/// Signs the replacement of each voter by the spare, and gives the other members their shares. Approvals that
+/// are still current according to `answers` are kept, because healing may be about to use them.
 async fn approve(
     control: &Control<'_>,
     now: &Membership,
@@ -185,7 +191,7 @@ async fn approve(
     Ok(notes)
 }
 
-/// Posts a member's own parts, the first stage last.
+/// Posts to `member` the parts that it is to hold, with the first stage last.
 async fn store(
     control: &Control<'_>,
     member: &Member,
@@ -195,7 +201,7 @@ async fn store(
     for (_, part) in parts.iter().rev().filter(|(holder, _)| *holder == member.id) {
         let body = serde_json::to_vec(part).expect("plain data");
         let post = async || client.post_body("/healing/presigned", &body).await;
-        // It may not know a new operator key yet.
+        // The member may not know a new operator key yet.
         let is_final =
             |answer: &Result<_, _>| !matches!(answer, Err(ClientError::Refused { status: 403, .. }));
         env::poll(LAG_MAX.saturating_sub(env::since(begun)), PAUSE, post, is_final).await?;
@@ -224,7 +230,8 @@ impl Approver<'_> {
             .map(|what| format!("{what} is unfinished; run `quorate ctl members resume`"))
     }
 
-    /// Any two sets of this many members share a correct one, by the fault bound of every class.
+    /// The number of shares that restore a signature. Any two sets of this many members have a correct member
+    /// in common, under the fault bound of every class.
     fn threshold(&self) -> usize {
         let placed = self.catalog.active().filter(|class| !class.placed_ids().is_empty());
         let of_classes = placed.map(|class| self.catalog.placement(class).current.faulty);
@@ -233,7 +240,8 @@ impl Approver<'_> {
         Quorum::new(count, of_classes.fold(of_first, u8::max).into()).map_or(count, Quorum::strong)
     }
 
-    /// Whether all holders that have answered, and enough of them, have shares of one current approval.
+    /// Whether at least a threshold of share holders have answered, and all that answered hold shares of the
+    /// same current approval.
     fn is_held(&self, old: NodeId, new: &Joiner, answers: &[(String, Value)]) -> bool {
         let is_holder = |address: &str| self.now.members.iter().any(|it| it.id != old && it.admin == address);
         let is_wanted = |it: &&Value| it[0] == new.id.get() && it[1] == self.now.id_at(old).get();
@@ -245,7 +253,7 @@ impl Approver<'_> {
         self.threshold() <= held.len() && held.iter().all(|it| *it == held[0])
     }
 
-    /// Every holder's part of every stage, by rising stage.
+    /// Returns every share holder's part of every stage, in ascending order of stage.
     fn parts(&self, old: NodeId, new: &Joiner) -> Result<Vec<(NodeId, Presigned)>, Failure> {
         let Approver { config, catalog, now, level, key } = *self;
         let (id, holders) =

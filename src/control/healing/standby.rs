@@ -1,7 +1,9 @@
-//! [`Follower`]: a spare of a Byzantine-tolerant cluster verifies each new epoch, until one includes it.
+//! [`Follower`] lets a spare of a Byzantine-tolerant cluster verify each new membership epoch, until an epoch
+//! includes the spare. A spare is a node that waits to replace a member. The charter file holds the epoch
+//! certificates that a node needs to start.
 //!
-//! It stores the newest verified membership, because the members keep only their recent certificates, and the initial members may be
-//! gone when the spare restarts.
+//! The follower stores the newest verified membership, because the members keep only their recent
+//! certificates, and the initial members may be gone when the spare restarts.
 
 use crate::members::nodes::admins;
 use quorate_consensus::bft::{CertificateChain, EpochCertificate, Vote};
@@ -18,13 +20,13 @@ use std::time::Duration;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
-/// What a waiting spare has verified.
+/// The epoch certificates that a waiting spare has verified.
 pub struct Follower<'a> {
     config: &'a Resolved,
     chain: CertificateChain,
 }
 
-/// The file with the newest verified membership of the spare that has this charter file.
+/// Returns the path at which a spare stores its newest verified membership: beside its charter file.
 pub fn membership_path(charter: &Path) -> PathBuf {
     let mut name = charter.as_os_str().to_owned();
     name.push(".standby");
@@ -38,7 +40,7 @@ pub fn write_membership(charter: &Path, membership: &Membership) -> io::Result<(
 }
 
 impl<'a> Follower<'a> {
-    /// Begins with the initial members.
+    /// Creates a follower that knows only the initial members.
     pub fn new(config: &'a Resolved) -> Follower<'a> {
         Follower { config, chain: members::initial_chain(config) }
     }
@@ -48,7 +50,8 @@ impl<'a> Follower<'a> {
         self.chain.latest().epoch
     }
 
-    /// Asks the members once. Returns true when the node has its charter file, and can start.
+    /// Asks the members once for their epoch certificates. Returns true when the node has its charter file
+    /// and can start.
     pub async fn step(&mut self) -> io::Result<bool> {
         let charter = &self.config.node.charter_file;
         if fs::exists(charter) {
@@ -59,7 +62,8 @@ impl<'a> Follower<'a> {
         let newest = saved.as_ref().filter(|_| self.epoch() < stored).unwrap_or(&self.chain);
         let shown = env::join_all(admins(newest.latest()).map(ask)).await;
         let certificates = shown.iter().flatten().flatten();
-        // A chain from the initial members is better, because the node can later show it to others.
+        // Prefer a chain that starts at the initial members, because the node can later use it as proof for
+        // others.
         self.chain.follow_all(certificates.clone());
         if let Some(saved) = saved.filter(|_| self.epoch() < stored) {
             self.chain = saved;

@@ -1,4 +1,5 @@
-//! [`Survey`]: asks the members for their observations, and makes the state machine's [`View`] from them.
+//! [`Survey`] asks the members for their observations, and builds from them the [`View`] that is the input of
+//! the healing state machine. It runs on the controller, the node that currently drives healing.
 
 use super::policy::Spare;
 use super::policy::state::{Fault, State, Warning};
@@ -28,7 +29,8 @@ const SKIPPED_FOR: Duration = Duration::from_secs(5);
 const OUTAGE_MIN: Duration = Duration::from_secs(2);
 /// A warning must last this long, or for `healing.replace_after` if that is shorter, so that a restart raises no alert.
 const WARN_AFTER: Duration = Duration::from_secs(10);
-/// The same for a spare during a change, whose command renews the approvals only at its end.
+/// Replaces `WARN_AFTER` for a warning about a spare during a change of the cluster, because the operator's
+/// command renews the spare's approvals only when the change ends.
 const WARN_DURING_CHANGE_AFTER: Duration = Duration::from_secs(300);
 
 /// What the controller remembers between two rounds.
@@ -41,18 +43,18 @@ pub(super) struct Survey {
     silent_hosts: NodeSet,
 
     spares: Answers,
-    /// Since when each warning has held.
+    /// When each current warning began.
     warnings: SortedMap<Warning, Instant>,
     /// The consecutive rounds in which the controller's own read was slow.
     slow_rounds: u32,
-    /// The last sum of the nodes' reads.
+    /// The last sum of the nodes' read counters, and when it was taken.
     reads: Option<(u64, Instant)>,
     overloaded: Option<Instant>,
     /// The epoch and the catalog's version, and since when they have been unchanged.
     shape: Option<((u64, u64), Instant)>,
 }
 
-/// The voters that group 1 needs to decide.
+/// The number of voters that form a quorum of group 1.
 pub(super) fn quorum(config: &Resolved, now: &Membership) -> usize {
     config.group.protocol.capabilities().quorum(now.voters().len(), now.faulty)
 }
@@ -68,7 +70,8 @@ fn free_spares<'s>(host: &Host, state: &'s State, now: &Membership) -> Vec<&'s S
 }
 
 impl Survey {
-    /// One round. It also renews or lifts each member's restrictions.
+    /// Runs one round of requests for observations. The requests also renew or lift each member's
+    /// restrictions.
     pub async fn ask(&mut self, host: &Host, state: &State, now: &Membership) {
         let (me, down) = (host.config().node.id, host.status.healing.lock().down());
         let (report, wants_reads) = (
@@ -112,7 +115,8 @@ impl Survey {
         self.note_reads(host.config(), now);
     }
 
-    /// Only the last attempt counts: a node whose host once refused a connection may since have started behind a split.
+    /// Records whether the node's host is silent. Only the last attempt counts: a node whose host once
+    /// refused a connection may since have started behind a network split.
     fn note_host(&mut self, node: NodeId, error: Option<&ClientError>) {
         match error {
             None => self.silent_hosts.remove(node),
@@ -142,7 +146,8 @@ impl Survey {
         self.overloaded = is_overloaded.then(|| self.overloaded.unwrap_or_else(env::now));
     }
 
-    /// See [`View::newcomers`]. Call it regularly, so that it notices changes.
+    /// See [`View::newcomers`]. Call this regularly, so that changes of the epoch and the catalog are
+    /// noticed.
     pub fn newcomers(&mut self, host: &Host, state: &State, now: &Membership) -> BTreeSet<u32> {
         let (shape, after) =
             ((now.epoch, host.directory().latest().catalog.version), host.config().healing.rebalance_after);
@@ -224,7 +229,7 @@ impl Survey {
         }
     }
 
-    /// See [`View::growth`]. During a change, nodes hold some data twice.
+    /// See [`View::growth`]. Returns `None` during a change of the cluster, when nodes hold some data twice.
     fn growth(&self, host: &Host, state: &State, now: &Membership) -> Option<u32> {
         let (limit, catalog) = (state.grow_above?, &host.directory().latest().catalog);
         let is_short = |node: NodeId| self.observations.get(&node).is_some_and(|it| limit < it.memory);
@@ -265,7 +270,8 @@ impl Survey {
         self.warnings.iter().map(|(it, since)| (it.clone(), delay(it) <= env::since(*since))).collect()
     }
 
-    /// The overload has had its answer, and must last anew to get another.
+    /// Resets the overload timer after healing has responded. The overload must last for the full time again
+    /// to cause another response.
     pub fn forget_overload(&mut self) {
         self.overloaded = None;
     }
@@ -283,13 +289,15 @@ impl Survey {
         let found = |fault, is_confirmed, cause: &str, text| {
             Some(Finding { fault, is_confirmed, cause: cause.into(), text })
         };
-        // One voter's word that it holds proof is not proof, so an incident needs the controller's own.
+        // A voter's claim to hold proof is not proof, so an incident opens only if the controller holds the
+        // proof itself.
         let has_proof = |it: &Observation| it.convicted.contains(&node.0);
         if self.observations.get(&config.node.id).is_some_and(has_proof) {
             let text = format!("there is proof that node {id} is Byzantine; `quorate ctl evidence` shows it");
             return found(Fault::Convicted, quorum <= count(&has_proof), "byzantine", text);
         }
-        // A correct voter that still reaches the node prevents its replacement, unless voters may lie.
+        // A single voter that still reaches the node prevents its replacement. If voters may be Byzantine, a
+        // quorum decides instead.
         let needed = if config.group.protocol.capabilities().is_byzantine() {
             quorum
         } else {
@@ -335,7 +343,7 @@ fn takes_writes_alone(host: &Host, node: NodeId) -> bool {
     eventual.any(|class| catalog.placement(class).positions().contains(node))
 }
 
-/// Whether the catalog shows that this action has begun and not ended.
+/// Whether the catalog shows that this action has begun but not finished.
 pub(super) fn is_unfinished(host: &Host, action: &Action) -> bool {
     let catalog = &host.directory().latest().catalog;
     let operations = &catalog.sections().operations;

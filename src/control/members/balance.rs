@@ -1,4 +1,8 @@
-//! Plans the moves that spread replicas and leaders evenly. Every move keeps a group's number of replicas.
+//! Plans the moves that spread replicas and leaders evenly over the nodes. Every move keeps a group's number
+//! of replicas.
+//!
+//! A class is a key prefix with its own consensus groups. A spread class divides its groups among several
+//! replica sets, so that no node hosts all of them.
 
 use quorate_catalog::{Catalog, Class};
 use quorate_consensus::ProtocolKind;
@@ -7,7 +11,7 @@ use quorate_core::wire::members::Membership;
 use quorate_replica::sync::env::{self, Client};
 use serde::Deserialize;
 
-/// The number of groups that each position hosts.
+/// Returns the number of groups that each node hosts, indexed by the node's position.
 fn loads<'a>(catalog: &Catalog, sets: impl Iterator<Item = &'a Class>) -> [u32; 256] {
     let mut loads = [0; 256];
     sets.for_each(|set| {
@@ -21,14 +25,15 @@ fn loads<'a>(catalog: &Catalog, sets: impl Iterator<Item = &'a Class>) -> [u32; 
     loads
 }
 
-/// The moves, as (title, from, to), that hand the replicas of spread classes to the nodes in `onto`, and whole classes to `newcomers`.
+/// Returns moves as (title of the replica set, from, to). They give replicas of spread classes to the nodes
+/// in `onto`, and replicas of whole classes to `newcomers`.
 pub(crate) fn plan_replicas(
     catalog: &Catalog,
     onto: NodeSet,
     newcomers: NodeSet,
 ) -> Vec<(String, NodeId, NodeId)> {
-    // The operator has named the nodes of some classes, or their regions. A node that gave up an eventual class could no
-    // longer serve it during a partition.
+    // A class stays if the operator has named its nodes or regions. So does an eventual class, because a node
+    // that gave it up could no longer serve it during a network split.
     let is_movable = |class: &&Class| {
         !catalog.is_spread(class)
             && !class.prefix.is_empty()
@@ -38,7 +43,7 @@ pub(crate) fn plan_replicas(
             && !class.protocol.capabilities().is_eventual()
     };
     let mut moves = even_out(catalog, catalog.active().filter(is_movable).collect(), newcomers);
-    // Classes differ in size, so each is spread by itself.
+    // Classes differ in size, so each is balanced separately.
     for class in catalog
         .active()
         .filter(|set| matches!(catalog.sets_of(set), [first, _, ..] if first.first_group == set.first_group))
@@ -49,7 +54,8 @@ pub(crate) fn plan_replicas(
     moves
 }
 
-/// Hands replicas from the most loaded voters to the nodes in `onto`, as long as that narrows the gap. None leaves its region.
+/// Moves replicas from the most loaded voters to the nodes in `onto`, as long as that reduces the difference
+/// in load. No replica leaves its region.
 fn even_out(catalog: &Catalog, mut sets: Vec<&Class>, onto: NodeSet) -> Vec<(String, NodeId, NodeId)> {
     let (mut loads, mut moves) = (loads(catalog, sets.iter().copied()), Vec::new());
     sets.arrange_by_key(|set| std::cmp::Reverse(set.partitions));
@@ -82,8 +88,14 @@ fn even_out(catalog: &Catalog, mut sets: Vec<&Class>, onto: NodeSet) -> Vec<(Str
     moves
 }
 
-/// The candidate that is to take the place of `old` in a replica set: in its region if possible, and with the fewest of the class.
-pub(super) fn heir(catalog: &Catalog, set: &Class, old: NodeId, candidates: NodeSet) -> Option<NodeId> {
+/// Chooses the candidate that replaces `old` in a replica set. It prefers the region of `old`, and then the
+/// node with the fewest replicas of the class.
+pub(super) fn choose_replacement(
+    catalog: &Catalog,
+    set: &Class,
+    old: NodeId,
+    candidates: NodeSet,
+) -> Option<NodeId> {
     let loads = loads(catalog, catalog.sets_of(set).iter());
     let rank =
         |node: &NodeId| (catalog.regions.of(*node) != catalog.regions.of(old), loads[usize::from(node.0)]);
@@ -102,7 +114,7 @@ pub(super) fn describe(catalog: &Catalog, nodes: &Membership) -> String {
     format!("replicas: {}", Vec::from_iter(each).join(", "))
 }
 
-/// Evens out the leaderships among the `eligible` nodes. Returns the result in words.
+/// Spreads the leaders evenly over the `eligible` nodes. Returns a summary for the operator.
 pub(crate) async fn spread_leaders(
     nodes: &Membership,
     eligible: NodeSet,
@@ -123,7 +135,8 @@ pub(crate) async fn spread_leaders(
     format!("moved {transferred} of {} planned leaders", planned.len())
 }
 
-/// The groups that a node leads and could hand to a chosen member, each with the members that may take it.
+/// Returns the groups that `leader` leads and whose leadership can be transferred, each with the members that
+/// may take it.
 async fn led_by(client: Client, leader: NodeId, nodes: NodeSet) -> Vec<(u32, NodeId, NodeSet)> {
     #[derive(Deserialize)]
     struct List {

@@ -1,4 +1,5 @@
-//! Blocking calls for the command line. Each item runs its asynchronous counterpart, so none may be called from a task.
+//! Blocking versions of the control plane's functions, for the command line. Each one runs its asynchronous
+//! counterpart to the end, so none may be called from an asynchronous task.
 
 use super::nodes::{self, Nodes};
 use super::poll::Answers;
@@ -20,7 +21,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Writes the file from which a new node starts. Epoch 0 is in its configuration.
+/// Writes the charter file, from which a new node learns the members when it starts. Epoch 0 needs no
+/// certificate, because the node's configuration lists its members.
 pub fn write_charter(membership: &Membership, catalog: Option<&Catalog>, path: &Path) -> Result<(), Failure> {
     let certificate =
         (0 < membership.epoch).then(|| EpochCertificate::unsigned(Vote::default(), membership.clone()));

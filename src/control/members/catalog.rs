@@ -1,7 +1,9 @@
-//! [`Driver`]: publishes versions of the catalog, for moves and for `quorate ctl groups create` and `drop`.
+//! [`Driver`] publishes new versions of the catalog, the replicated list of classes (key prefixes with their
+//! own consensus groups). It serves moves of replicas, and `quorate ctl groups create` and `drop`.
 //!
-//! In a cluster with a Byzantine-tolerant class, no step relies on one node. More than f nodes must report the same catalog and the same
-//! result of each scan, and a signed catalog must verify with the operator's own key.
+//! In a cluster with a Byzantine-tolerant class, no step relies on one node. More than f nodes must report
+//! the same catalog and the same result of each scan for keys, and a signed catalog must verify with the
+//! operator's own key.
 
 use super::dealer::{deal_catalog, deal_with};
 use super::operator::{Operator, missing_key, sign_catalog};
@@ -20,12 +22,15 @@ use serde_json::{Value, json};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// Correct nodes differ while another change commits or a client writes, so a step is tried this often.
+/// The number of attempts of a step. Correct nodes may answer differently while another change commits or a
+/// client writes.
 const ATTEMPTS_MAX: usize = 3;
-/// Once enough nodes serve the result, the others get this long.
+/// How long to wait for the remaining nodes once enough nodes have adopted a catalog.
 const GRACE: Duration = Duration::from_secs(10);
 const ANNOUNCE_WITHIN: Duration = Duration::from_millis(500);
-/// A faulty node could report any horizon, and so refuse `ONCE` on a prefix for ever. A true one is at most a minute ahead of the cluster.
+/// The limit on how far in the future a reported horizon may be. Front ends refuse `ONCE` from clients whose
+/// ids are not newer than a prefix's horizon, so a faulty node could otherwise block `ONCE` on the prefix for
+/// ever. A correct horizon is at most a minute ahead of the cluster's time.
 const HORIZON_AHEAD_MAX: Duration = Duration::from_mins(10);
 const LINKS_WITHIN: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(100);
@@ -74,13 +79,14 @@ impl Driver {
     /// Signs `next` if it needs that, and commits it unless another version has followed `current`. Returns the committed catalog, and
     /// whether that is `next`.
     pub async fn commit(&self, current: &Catalog, mut next: Catalog) -> Result<(Catalog, bool), Failure> {
-        // The command has neither the key nor the checks that such a cluster needs.
+        // This command started without the operator's key and the checks that a signed catalog needs.
         if !self.was_signed && self.operator.is_none() && current.needs_signature(current) {
             let message = "another command has added a Byzantine-tolerant class meanwhile; repeat this one";
             return Err(Failure::new(Kind::ServerError, message));
         }
         if current.needs_signature(&next) {
-            // That command signs nothing, and after this version nobody could continue from the members that it commits.
+            // The unfinished operation runs without signatures. Once the catalog needs them, no command could
+            // continue from the unsigned membership that the operation commits.
             if let Some(operation) =
                 current.sections().operations.first().filter(|_| !current.needs_signature(current))
             {
@@ -91,7 +97,8 @@ impl Driver {
                 return Err(Failure::new(Kind::ServerError, message));
             }
             let operator = self.operator.as_deref().ok_or_else(missing_key)?;
-            // Every version while a restore is frozen, so that the nodes can finish it after any of them.
+            // While a restore is frozen, every version also carries the signature of the version that
+            // finishes the restore, so that the nodes can finish it after any version.
             if let Some(mut switch) = next.switch_of_restore() {
                 sign_catalog(operator, &mut switch)?;
                 next.set_switch_signature(switch.signature);
@@ -112,7 +119,8 @@ impl Driver {
 
     /// The committed catalog, which is `current` or a later one.
     pub(crate) async fn refresh(&self, current: &Catalog) -> Result<Catalog, Failure> {
-        // This compare-and-set loses, and its answer has the catalog.
+        // Proposing `current` again makes the compare-and-set fail, and the answer contains the committed
+        // catalog.
         self.believe(catalog_in(&self.step("/catalog", current.encode(), &["catalog"]).await?)?)
     }
 
@@ -140,7 +148,8 @@ impl Driver {
         Ok(current)
     }
 
-    /// The nodes that will hear of a drop. Once it `is_published`, they are told before the prefix returns to the parent.
+    /// Returns the nodes that will learn that a class is dropped. If the drop `is_published`, this also sends
+    /// them the catalog, before the prefix returns to the parent class.
     async fn reached(&self, current: &Catalog, is_published: bool) -> NodeSet {
         let position =
             |value: &Value| value["node"].as_u64().and_then(|id| u8::try_from(id).ok()).map(NodeId);
@@ -148,7 +157,8 @@ impl Driver {
             true => self.distribute(current, "?durable", self.needed).await.values,
             false => Vec::new(),
         };
-        // This command need not reach every admin endpoint, because a linked node learns the catalog from its peers.
+        // This command need not reach every admin endpoint, because a node with peer connections learns the
+        // catalog from its peers.
         let ask = |address| get(address, "/statusz", LINKS_WITHIN);
         let statuses = poll(&self.addresses, usize::MAX, Duration::ZERO, ask, |_| false).await.values;
         let side = |(_, status): &(String, Value)| -> NodeSet {
@@ -167,7 +177,8 @@ impl Driver {
         require_all(self.nodes, &self.addresses, &answers)
     }
 
-    /// The newest catalog, and the finding if that is still `current`.
+    /// Asks the nodes to scan or fence a prefix. Returns the newest catalog, and the result of the scan if
+    /// that catalog is still `current`.
     async fn prepare(
         &self,
         change: &mut Change,
@@ -196,7 +207,7 @@ impl Driver {
             Some("other_fences") => Finding::OtherFences,
             _ => return Ok((self.newer(current, &answer)?, None)),
         };
-        // Correct nodes report different horizons, and any of theirs will do.
+        // Correct nodes report different horizons, and the horizon of any correct node is safe.
         let horizon = all.values.iter().filter_map(|(_, it)| it["horizon"].as_u64()).max().unwrap_or(0);
         let limit = if self.needed == 1 {
             u64::MAX
@@ -236,7 +247,7 @@ impl Driver {
         }
     }
 
-    /// The catalog in an agreed answer, which must follow `current`.
+    /// Returns the catalog in an agreed answer, and checks that it is newer than `current`.
     fn newer(&self, current: &Catalog, answer: &Value) -> Result<Catalog, Failure> {
         let catalog = self.believe(catalog_in(answer)?)?;
         if current.version < catalog.version {
@@ -249,7 +260,8 @@ impl Driver {
         Err(Failure::new(Kind::ServerError, message))
     }
 
-    /// Checks a catalog that enough nodes have reported. That suffices for version 0, and for one without a Byzantine-tolerant class.
+    /// Verifies the signature of a catalog that enough nodes have reported. Version 0 and a catalog without a
+    /// Byzantine-tolerant class need no signature.
     pub fn believe(&self, catalog: Catalog) -> Result<Catalog, Failure> {
         // The operator's key can change only while the default class is the only one. Such a catalog may carry an earlier key's signature.
         let must_verify =

@@ -1,4 +1,5 @@
-//! The operator's commands as the trusted dealer of threshold keys. Each dealing has a fresh seed, which is never stored.
+//! Generates threshold keys for new groups. The operator's command is the trusted dealer: it creates the key
+//! shares and encrypts each to its member. Each dealing uses a fresh seed, which is never stored.
 
 use super::{Failure, Kind};
 use quorate_catalog::{CATALOG_BYTES_MAX, Catalog};
@@ -10,7 +11,7 @@ pub fn deal_catalog(next: Catalog) -> Result<Catalog, Failure> {
     deal_with(next, |recipients| Dealing::deal(recipients, &random_bytes()))
 }
 
-/// The same with the dealings that `deal` makes.
+/// Like `deal_catalog`, but `deal` makes the dealings.
 pub(super) fn deal_with(
     mut next: Catalog,
     deal: impl Fn(Recipients) -> Option<Dealing>,

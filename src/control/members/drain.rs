@@ -1,4 +1,5 @@
-//! Makes one node hand over every leadership, in all groups and shards. The node tells healing, so that no spare replaces it.
+//! Drains a node: makes it hand over its leadership in all groups and shards. The node also records the drain
+//! for healing, so that no spare replaces it while it is down.
 
 use super::remote::Remote;
 use super::{Control, Failure, Kind, Options, Outcome, PAUSE, Plan, Request, Step, Stopped};
@@ -8,7 +9,8 @@ use quorate_runtime::http::client::HTTP_TIMEOUT;
 use serde_json::Value;
 use std::time::Duration;
 
-/// A group declines a transfer now and then, so the request is repeated this often.
+/// The interval at which the drain request is repeated, because a group sometimes declines a leadership
+/// transfer.
 const REPEAT_AFTER: Duration = Duration::from_secs(2);
 
 impl Control<'_> {

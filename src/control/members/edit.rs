@@ -1,4 +1,5 @@
-//! [`Edit`]: one atomic change of group 1's members, and the [`Rules`] that check and sign it. Nothing here does I/O.
+//! [`Edit`] is one atomic change of the members of group 1, the consensus group that stores the cluster's
+//! membership. [`Rules`] checks and signs edits. Nothing here does I/O.
 
 use super::dealer::invalid_key;
 use super::operator::{Operator, Signing, missing_key};
@@ -16,22 +17,23 @@ use quorate_replica::sync::env;
 use quorate_runtime::config::Resolved;
 use std::fmt;
 
-/// One change of group 1. Each follows from the committed membership, so it can be repeated.
+/// One change of group 1. The next membership is derived from the committed one, so an edit can safely be
+/// repeated.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Edit {
-    /// Where members join and leave as learners: this step towards the goal.
+    /// One step towards the goal, in a protocol whose members join and leave as learners.
     Towards(Goal, Action),
     /// Admits a learner that the leader promotes by itself.
     Stage(Goal),
-    /// Admits a voter at once, in the place of this member if one is named.
+    /// Admits a voter at once. If a member is named, the new voter replaces it.
     Admit(Joiner, Option<MemberId>),
     /// Removes a member at once.
     Remove(MemberId),
-    /// Lists a node's next keys.
+    /// Replaces a node's public keys.
     Rekey(NewKeys),
-    /// Lists the addresses at which these nodes run now.
+    /// Sets the addresses of these nodes to those at which they run now.
     Readdress(Vec<Location>),
-    /// Lists another operator key.
+    /// Replaces the operator's public key.
     Operator(VerifyingKey),
     /// Admits a native client, or replaces its key.
     AddClient(NativeClient),
@@ -41,7 +43,7 @@ pub enum Edit {
     Countersign,
 }
 
-/// How the members of one cluster's group 1 change.
+/// The rules for changing the members of one cluster's group 1.
 #[derive(Clone, Copy, Debug)]
 pub struct Rules {
     pub protocol: Capabilities,
@@ -50,15 +52,16 @@ pub struct Rules {
     pub operator: Option<VerifyingKey>,
     /// The window and the checkpoint interval that a signed request must name.
     pub schedule: (u64, u64),
-    /// The next f, if it changes.
+    /// The new number of Byzantine nodes to tolerate (f), if it changes.
     pub faulty: Option<u8>,
     pub force: bool,
-    /// The caller is an embedded engine. It reaches only its own replica, and has no flags.
+    /// Whether the caller is an embedded engine, which reaches only its own replica. Error messages then
+    /// mention no command-line flags.
     pub is_embedded: bool,
 }
 
 impl Edit {
-    /// The node that gets a role.
+    /// Returns the node that this edit adds or promotes.
     pub(crate) fn joiner(&self) -> Option<MemberId> {
         match self {
             Edit::Towards(goal, _) | Edit::Stage(goal) => ids(goal).1,
@@ -67,7 +70,7 @@ impl Edit {
         }
     }
 
-    /// The request that makes this edit after `now`, for later use.
+    /// Returns the signed request that applies this edit to the membership `now`, for later use.
     pub(crate) fn presign(
         &self,
         config: &Resolved,
@@ -80,7 +83,8 @@ impl Edit {
         rules.request(next, Some(operator))
     }
 
-    /// The membership to submit after `now`, which must not be joint. `None` if the edit has been made.
+    /// Returns the membership to submit after `now`, which must not be joint. Returns `None` if the edit has
+    /// already been made.
     pub(super) fn apply(&self, now: &Membership, rules: &Rules) -> Result<Option<Membership>, Failure> {
         let towards = |goal, wanted| match plan::next_step(goal, now).map_err(Failure::usage)? {
             // A learner may have been promoted since its removal was planned.
@@ -117,7 +121,8 @@ impl Edit {
             Edit::Operator(key) => next.operator = *key,
             Edit::Readdress(moved) => {
                 next = readdress::checked(now, moved).map_err(Failure::usage)?;
-                // In epoch 0 each node goes by its own configuration, whatever the caller's says.
+                // In epoch 0 each node uses the addresses in its own configuration, which may differ from the
+                // caller's. So commit a new epoch even if nothing seems to change.
                 if now.epoch == 0 {
                     return rules.next_epoch(now, next).map(Some);
                 }
@@ -129,7 +134,8 @@ impl Edit {
             }
             Edit::RemoveClient(id) => next.clients.retain(|client| client.id != *id),
             Edit::Countersign if rules.is_approved(now) => (),
-            // The leader could not sign a promotion, so nothing stays staged.
+            // The leader cannot sign the promotion of a learner, so no learner stays staged for automatic
+            // promotion.
             Edit::Countersign => {
                 return rules.next_epoch(now, Membership { staged: NodeSet::default(), ..next }).map(Some);
             }
@@ -138,7 +144,7 @@ impl Edit {
     }
 }
 
-/// The node that leaves, and the node that gets a role.
+/// Returns the node that leaves, and the node that is added or promoted.
 fn ids(goal: &Goal) -> (Option<MemberId>, Option<MemberId>) {
     match *goal {
         Goal::Add { id, .. } | Goal::Promote(id) => (None, Some(id)),
@@ -223,7 +229,8 @@ impl Rules {
         }))
     }
 
-    /// Refuses members that could not write with the nodes in `up`. Nobody could undo such a change.
+    /// Refuses a membership that would have no quorum among the nodes in `up`. Such a change could not be
+    /// undone.
     pub(super) fn check_quorum(&self, next: &Membership, up: NodeSet) -> Result<(), Failure> {
         let (voters, reachable, needed) =
             (next.voters().len(), next.voters().and(up).len(), self.quorum(next));
@@ -252,13 +259,15 @@ impl Rules {
     ) -> Result<Signed, Failure> {
         let Rules { cluster, schedule: (window, checkpoint_every), .. } = *self;
         if self.protocol.has_learners() {
-            // A cluster of release 0.1.0 may have got its operator key after an earlier change.
+            // A cluster of release 0.1.0 may have been given its operator key after an earlier change, so the
+            // membership may not list it yet.
             let successor = operator.and_then(Operator::successor);
             next.operator = successor.map(|key| key.public()).or(self.operator).unwrap_or(next.operator);
             if let Some(operator) = operator {
                 approval::sign_with(&mut next, cluster, |message| operator.sign(Signing::Other, message))?;
             }
-            // The nodes must trust these members both before and after they learn of the rotation.
+            // Sign with both operator keys, because the nodes must trust this membership both before and
+            // after they learn of the key rotation.
             if let Some(key) = successor {
                 let by_old_key = std::mem::take(&mut next.approval);
                 approval::sign(&mut next, cluster, key);

@@ -1,5 +1,6 @@
-//! [`Editor`]: submits one [`Edit`] to group 1 until it is committed. A [`Group`] is the way there: the admin endpoints, or the replica
-//! of an embedded engine.
+//! [`Editor`] submits one [`Edit`] of the membership to group 1 (the consensus group that stores the
+//! membership), and retries until it is committed. It reaches the group through a [`Group`]: either the admin
+//! endpoints, or the replica of an embedded engine.
 
 use super::edit::{Edit, Rules};
 use super::{Failure, Kind, Operator, PAUSE, Progress};
@@ -9,43 +10,45 @@ use quorate_core::wire::members::{MemberId, Membership};
 use quorate_replica::sync::env;
 use std::time::{Duration, Instant};
 
-/// A new leader has not heard from every member yet, so a refusal counts only when it has lasted this long.
+/// A refusal is final only when it has lasted this long, because a new leader has not heard from every member
+/// yet.
 const REFUSAL_AFTER: Duration = Duration::from_secs(1);
-/// The least time between two lines about one wait.
+/// The minimum time between two progress lines about the same wait.
 const REPORT_PERIOD: Duration = Duration::from_secs(2);
 /// A signed request is submitted again after this time, in case it was lost in a view change.
 pub(super) const RESUBMIT_AFTER: Duration = Duration::from_secs(2);
 
-/// Group 1 at one moment.
+/// The observed state of group 1.
 #[derive(Clone, Debug, Default)]
 pub struct View {
     /// The committed members.
     pub membership: Membership,
     pub certificates: Vec<EpochCertificate>,
-    /// Whether another membership is on its way.
+    /// Whether a membership change is in progress.
     pub is_changing: bool,
-    /// The nodes that run. Needed only without learners, where no leader checks the next quorum.
+    /// The running nodes. Needed only in protocols without learners, where no leader checks that the next
+    /// membership has a quorum.
     pub up: NodeSet,
-    /// Changes as long as a new node catches up, which extends the wait.
+    /// A value that changes as long as a new node catches up. Each change restarts the timeout.
     pub progress: Option<u64>,
-    /// How far that node is.
+    /// A description of the new node's progress.
     pub note: Option<String>,
 }
 
 /// Why an attempt has not completed an edit.
 pub enum Pending {
     Waiting(String),
-    /// It counts if it lasts.
+    /// A refusal that may be temporary. It is final if it lasts for `REFUSAL_AFTER`.
     Refused(Failure),
     Failed(Failure),
 }
 
-/// A way to group 1.
+/// Access to group 1.
 #[expect(async_fn_in_trait, reason = "its futures stay on one thread")]
 pub trait Group {
-    /// `joiner` is the node whose progress matters.
+    /// Returns the group's state, with the progress of the new node `joiner`.
     async fn view(&self, joiner: Option<MemberId>) -> Result<View, Pending>;
-    /// Hands in an encoded `Signed` request that follows the last view.
+    /// Submits an encoded `Signed` request that is based on the last result of `view`.
     async fn submit(&self, request: &[u8], is_dry_run: bool) -> Result<(), Pending>;
 }
 
@@ -58,10 +61,11 @@ pub struct Editor<'a, G> {
     pub progress: Progress,
 }
 
-/// What is remembered between attempts.
+/// The state that is kept between the attempts of one edit.
 #[derive(Default)]
 struct Attempts {
-    /// The request, and the epoch that it follows. It is made once, so that every member gets the same one.
+    /// The epoch on which the request is based, and the request. It is built once, so that every member gets
+    /// the same request.
     request: Option<(u64, Vec<u8>)>,
     accepted: Option<Instant>,
     progress: Option<(u64, Option<u64>)>,
@@ -145,7 +149,7 @@ impl<G: Group> Editor<'_, G> {
         let (_, request) = run.request.as_ref().expect("it was just made");
         match run.accepted.filter(|_| is_signed) {
             Some(at) if env::since(at) < RESUBMIT_AFTER => return Err(under_way()),
-            // A refusal proves nothing now, because another replica may hold the request.
+            // Ignore a refusal of the resubmission, because another replica may still hold the request.
             Some(_) => drop(self.group.submit(request, false).await),
             // A leader drops a change that a voter does not confirm, so it is submitted until it is committed or refused.
             None => self.group.submit(request, is_dry_run).await?,

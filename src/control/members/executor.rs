@@ -1,7 +1,8 @@
-//! [`Executor`]: takes the steps of a plan, one after another.
+//! [`Executor`] carries out the steps of a planned cluster change, in order.
 //!
-//! Several executors may work on one operation. Versions of the catalog are compare-and-set, each request to group 1 names its epoch,
-//! and an executor stops when the record of its operation is gone.
+//! An operation is a change of one node that is recorded in the catalog while it is in progress. Several
+//! executors may safely work on the same operation: catalog versions are published by compare-and-set, each
+//! request to group 1 names its epoch, and an executor stops when the record of its operation is gone.
 
 use super::balance::spread_leaders;
 use super::catalog::Driver;
@@ -45,12 +46,13 @@ pub(super) struct Executor<'a> {
     operator: Option<Arc<dyn Operator>>,
     observed: &'a Observed,
     force: bool,
-    /// The request's new node, until its charter is handed to the caller.
+    /// The request's new node. It becomes `None` once the contents of its charter file have been passed to
+    /// the caller.
     joiner: Option<&'a Joiner>,
     request: &'a Request,
     has_begun: bool,
     pub view: View,
-    /// The newest committed version that it has seen.
+    /// The newest committed catalog that this executor has seen.
     pub catalog: Catalog,
 }
 
@@ -137,7 +139,7 @@ impl<'a> Executor<'a> {
                 let next = self.catalog.with_operations(operations.clone());
                 let (committed, has_won) =
                     with_retries(wait, || driver.commit(&self.catalog, next.clone())).await?;
-                // An attempt whose answer was lost may have won.
+                // An earlier attempt whose answer was lost may have committed the record.
                 if !has_won && committed.sections().operations != *operations {
                     return Ok(Ended::Outdated);
                 }
@@ -149,7 +151,7 @@ impl<'a> Executor<'a> {
                 self.hand_out_charter()?;
             }
             Step::Classes(moves, _) => {
-                self.name_charter(operation);
+                self.print_charter_hint(operation);
                 let mover = Mover {
                     driver: &driver,
                     config: self.remote.config,
@@ -199,7 +201,9 @@ impl<'a> Executor<'a> {
         Err(contended())
     }
 
-    /// A node without the signed catalog would accept a forged one from a faulty member, so it must have stored it before it is added.
+    /// Sends the signed catalog to a new node, and waits until the node has stored it. This must happen
+    /// before the node is added, because a node without it would accept a forged catalog from a faulty
+    /// member.
     async fn hand_over(&self, new: &Joiner) -> Result<(), Failure> {
         let (client, begun, mut has_reported) = (self.client(&new.member.admin), env::now(), false);
         while self.catalog.signature.is_some() {
@@ -221,15 +225,17 @@ impl<'a> Executor<'a> {
             }
             env::sleep(PAUSE).await;
         }
-        // A spare may have waited through many key rotations. A node that is not running gets the members in its charter file.
+        // Also send the membership, because a spare may have missed many key rotations while it waited. A
+        // node that is not running gets the members from its charter file.
         if 0 < self.view.membership.epoch {
             let _ = rekey::hand_over(&new.member.admin, &self.view.membership, &self.control.token).await;
         }
         Ok(())
     }
 
-    /// Only the original command knows the path of a new node's charter file.
-    fn name_charter(&self, operation: Option<&NodeChange>) {
+    /// Tells the operator how to write the new node's charter file when an operation is resumed, because only
+    /// the original command knows the file's path.
+    fn print_charter_hint(&self, operation: Option<&NodeChange>) {
         if let Some(new) = operation.and_then(NodeChange::joiner)
             && matches!(self.request, Request::Resume)
             && !self.remote.rules.protocol.has_learners()
@@ -261,7 +267,8 @@ impl<'a> Executor<'a> {
         Ok(())
     }
 
-    /// The node may have queued writes since the plan was made, also while it answers its last clients.
+    /// Waits until a leaving node has run its queued writes and answered its last clients. The node may have
+    /// queued writes since the plan was made, and may queue more while it answers those clients.
     async fn release(&self, id: MemberId, accepts_loss: bool) -> Result<(), Failure> {
         let Ok(member) = rekey::member(id, &self.view.membership) else { return Ok(()) };
         let (client, mut asked, begun) = (self.client(&member.admin), None, env::now());
@@ -281,7 +288,7 @@ impl<'a> Executor<'a> {
                         Ok(reply) => {
                             !serde_json::from_str(&reply.body).is_ok_and(|it: Value| it["connections"] != 0)
                         }
-                        // With 503, it has not heard of its demotion yet.
+                        // 503 means that the node has not learned of its demotion yet.
                         Err(error) => !matches!(error, ClientError::Refused { status: 503, .. }),
                     }
                 }
@@ -300,7 +307,7 @@ impl<'a> Executor<'a> {
         Editor { rules, ..self.control.editor(self.remote, self.operator.as_deref()) }
     }
 
-    /// Reaches the present members, and first those that are most likely to answer.
+    /// Returns a driver for the current members, with the members that are most likely to answer first.
     fn driver(&self) -> Driver {
         let (now, Control { token, wait, progress, .. }) = (&self.view.membership, self.control);
         let serving = now.voters().without(now.witnesses).and(self.observed.up());

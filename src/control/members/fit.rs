@@ -1,4 +1,5 @@
-//! Finds out whether the keys of a class would fit into the quotas of its new partitions.
+//! Checks, before a resize or a restore, whether the keys of a class would fit into the memory quotas of its
+//! new partitions.
 
 use super::nodes::ask;
 use super::planner::Observed;
@@ -8,7 +9,7 @@ use quorate_catalog::resize::Size;
 use quorate_core::machine::quota::Eviction;
 use quorate_runtime::config::Resolved;
 
-/// What each new partition may hold, or 0 without a quota.
+/// Returns the bytes that each new partition may hold, or 0 without a quota.
 fn share_of_quota(observed: &Observed, config: &Resolved, class: &Class, size: Size) -> u64 {
     let (catalog, nodes) = (&observed.catalog, &observed.membership);
     let hosts = catalog.candidates(class, nodes).without(nodes.witnesses).len().max(1) as u32;
@@ -29,7 +30,8 @@ pub(super) fn fullest_restored(
     (0 < share).then_some([backup.summary().contents.key_bytes.into_values().max()?, share])
 }
 
-/// The bytes of the fullest new partition, and its share of the quota. `None` if it certainly fits, or no node in `up` can tell.
+/// Returns the bytes of the fullest new partition, and its share of the quota. Returns `None` if the keys
+/// certainly fit, or no node in `up` reports the sizes.
 pub(super) async fn fullest_partition(
     observed: &Observed,
     (up, config): (&[String], &Resolved),

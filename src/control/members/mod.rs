@@ -1,8 +1,15 @@
-//! Changes the members, keys and protocols of a cluster. `quorate ctl`, healing and the simulator give a [`Request`] to [`Control::submit`]:
+//! Changes the members, keys and protocols of a cluster.
 //!
-//! 1. `observe` asks the nodes.
-//! 2. `planner` plays the whole change through without I/O, and returns its steps or a refusal.
-//! 3. `executor` records the change in the catalog, and takes the steps. Each can be repeated, so anyone can continue it.
+//! Group 1 is the consensus group that stores the membership and the catalog. The catalog lists the classes:
+//! each class is a key prefix with its own protocol and consensus groups.
+//!
+//! `quorate ctl`, healing and the simulator give a [`Request`] to [`Control::submit`], which works in three
+//! phases:
+//!
+//! 1. `observe` asks the nodes for their state.
+//! 2. `planner` simulates the whole change without I/O, and returns its steps or a refusal.
+//! 3. `executor` records the change in the catalog, and takes the steps. Each step can be repeated, so
+//!    another command can continue an interrupted change.
 //!
 //! | what changes | decided by | carried out by |
 //! |---|---|---|
@@ -12,9 +19,10 @@
 //! | partitions | `planner` | [`resize`] |
 //! | all keys of a class | `planner` | `restore`, [`resize`] |
 //! | a quota, the operator key | [`settings`] | the nodes |
-//! | the policy of zero trust | [`Trust`] | the nodes |
+//! | the zero-trust policy | [`Trust`] | the nodes |
 //!
-//! [`nodes`] and [`signed`] find the members, [`survey`] and [`catalog`] read and write the catalog, and [`poll`] asks many nodes at once.
+//! [`nodes`] and [`signed`] find the members, [`survey`] and [`catalog`] read and write the catalog, and
+//! [`poll`] asks many nodes at once.
 
 pub(crate) mod balance;
 pub mod blocking;
@@ -69,7 +77,8 @@ const LAG_MAX: Duration = Duration::from_secs(3);
 /// Receives the lines that report a change's progress.
 pub type Progress = fn(&str);
 
-/// Repeats a step while group 1 does not serve. It is often between two leaders when a node has just joined or died.
+/// Repeats a step while group 1 is unavailable. The group often has no leader just after a node has joined or
+/// died.
 async fn with_retries<T, F>(wait: Duration, step: impl Fn() -> F) -> Result<T, Failure>
 where
     F: Future<Output = Result<T, Failure>>,

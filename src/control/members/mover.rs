@@ -1,4 +1,5 @@
-//! [`Mover`]: carries out the stages of [`Moves`]. It keeps no state of its own, so anyone can continue after it.
+//! [`Mover`] moves consensus groups to other nodes or protocols, by carrying out the stages that [`Moves`]
+//! yields. All its state is in the catalog, so another command can continue an interrupted move.
 
 use super::catalog::Driver;
 use super::rounds::{Ended, Rounds};
@@ -10,7 +11,8 @@ use quorate_core::base::NodeSet;
 use quorate_core::wire::members::Membership;
 use quorate_runtime::config::Resolved;
 
-/// The stages of one move at most, including those that it loses to other commands.
+/// The maximum number of stages in one run, including stages that are repeated because another command
+/// changed the catalog first.
 pub(super) fn stages_max(catalog: &Catalog) -> usize {
     32 + 4 * catalog.classes.len()
 }
@@ -20,19 +22,19 @@ pub(super) struct Mover<'a> {
     pub config: &'a Resolved,
     /// The verified members of group 1, including a node that joins.
     pub nodes: &'a Membership,
-    /// The nodes that the plan has counted on.
+    /// The nodes that the plan assumes to be running.
     pub up: NodeSet,
 }
 
 impl Mover<'_> {
-    /// Keeps `catalog` at the newest committed version, also if it fails.
+    /// Carries out all stages. It leaves the newest committed version in `catalog`, even if it fails.
     pub async fn run(&self, moves: &Moves, catalog: &mut Catalog) -> Result<(), Failure> {
         let (driver, mut rounds) = (self.driver, Rounds::new(self));
         let joiner = moves.request.as_ref().and_then(|request| request.to).map(|(node, _)| node);
         let mut has_moved = false;
         for _ in 0..stages_max(catalog) {
             let Some(stage) = moves.next(catalog)? else {
-                // Group 1 lets a node go only when its members know that the node hosts nothing.
+                // Group 1 accepts a node's removal only when its members know that the node hosts no group.
                 if has_moved {
                     driver.distribute(catalog, "?durable", driver.needed).await;
                 }
@@ -40,7 +42,8 @@ impl Mover<'_> {
             };
             let next = match &stage {
                 Stage::Begin(next) => {
-                    // Nodes may have failed since the plan was made, and from here on there is no way back.
+                    // Check again: nodes may have failed since the plan was made, and a move cannot be undone
+                    // once it has begun.
                     if rules::changed(catalog, next).next().is_some() {
                         let hosts = |id: &_| {
                             rules::changed(catalog, next).any(|it| next.placement(it).host(*id).is_some())

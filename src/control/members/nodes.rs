@@ -23,7 +23,7 @@ pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 /// The most addresses that one search asks.
 const ASKED_MAX: usize = 3 * NODES_MAX;
 
-/// What the search has found.
+/// The result of the search for the cluster's current nodes.
 pub struct Nodes {
     /// The newest membership. Where signatures are needed, the newest signed one.
     pub membership: Membership,
@@ -33,7 +33,7 @@ pub struct Nodes {
     pub answers: Vec<(String, Value)>,
     /// The admin address of a node that is known to be lost. A change never asks it, because each request could cost a timeout.
     pub(super) lost: Option<String>,
-    /// They have the key that verifies memberships.
+    /// The membership rules, with the operator key that verifies memberships.
     pub(super) rules: Rules,
     /// The newest membership in the node's files.
     own: Membership,
@@ -78,8 +78,8 @@ impl Nodes {
         self.lost.as_deref() == Some(address)
     }
 
-    /// The operator key that has followed the configured one. A faulty node with a revoked key could show another, so the most
-    /// frequent one counts.
+    /// Returns the operator key that has replaced the configured one through key rotations. A faulty node
+    /// that holds a revoked key could report other rotations, so the most frequently reported ones count.
     fn rotated_operator(&self, config: &Resolved) -> Option<VerifyingKey> {
         let shown = |(_, answer): &(String, Value)| {
             Rotations::take(&mut &from_hex(answer["operator_rotations"].as_str()?)?[..])

@@ -1,4 +1,5 @@
-//! Asks the nodes for what the planner needs. It changes nothing.
+//! Collects from the nodes the state that the planner needs to plan a cluster change: the members, their
+//! connections, the catalog and the memory in use. It changes nothing.
 
 use super::editor::View;
 use super::fit::fullest_partition;
@@ -64,7 +65,8 @@ impl Control<'_> {
         let up = statuses.iter().filter(|(node, _)| observed.linked.contains(**node));
         let up: Vec<String> = up.map(|(_, (address, _))| address.clone()).collect();
         if let Some(survey) = self.read_catalog(remote, &observed, &up).await? {
-            // Another change may have ended between the two observations.
+            // Another change may have finished between reading the members and reading the catalog. If so,
+            // observe again.
             let differs = (survey.cluster.nodes, survey.nodes.voters)
                 != (nodes.nodes(), nodes.voters().without(nodes.witnesses));
             if differs && nodes.epoch < self.editor(remote, None).settled().await?.membership.epoch {
@@ -104,7 +106,8 @@ impl Control<'_> {
         Ok((observed, view))
     }
 
-    /// `None` if a signed group 1 is the only group and gives no catalog. Nodes of release 0.1.0 have none.
+    /// Reads the catalog from the nodes. Returns `None` if a Byzantine-tolerant group 1 is the only group and
+    /// provides no catalog, as with nodes of release 0.1.0.
     async fn read_catalog(
         &self,
         remote: &Remote<'_>,
@@ -144,7 +147,8 @@ pub(super) fn queued_writes(status: &Value) -> u64 {
     status["partition"]["queued_writes"].as_u64().unwrap_or_default()
 }
 
-/// Each member's address and answer. A node at one member's address cannot speak for another.
+/// Maps each member to its address and answer. An answer from one member's address is not accepted for
+/// another member.
 fn by_node(nodes: &Membership, answers: Vec<(String, Value)>) -> SortedMap<NodeId, (String, Value)> {
     let mut found = SortedMap::new();
     for (address, answer) in answers {
@@ -160,7 +164,8 @@ fn by_node(nodes: &Membership, answers: Vec<(String, Value)>) -> SortedMap<NodeI
     found
 }
 
-/// The nodes with links to a quorum, and those to which enough of them have a link.
+/// Returns the connected nodes: those that have peer connections to a quorum, and those to which enough such
+/// nodes are connected.
 fn linked(observed: &Observed, statuses: &SortedMap<NodeId, (String, Value)>) -> NodeSet {
     let Observed { membership: nodes, rules, .. } = observed;
     let links = |(own, (_, status)): (&NodeId, &(String, Value))| -> (NodeId, NodeSet) {
@@ -173,7 +178,7 @@ fn linked(observed: &Observed, statuses: &SortedMap<NodeId, (String, Value)>) ->
     let core: SortedMap<NodeId, NodeSet> = statuses.iter().map(links).filter(has_quorum).collect();
     let faulty = if rules.protocol.is_byzantine() { nodes.faulty.into() } else { 0 };
     if core.len() <= faulty {
-        // No side has a quorum, so none of them is the cluster.
+        // No side of a network split has a quorum, so count every node that answers.
         return observed.answering;
     }
     nodes
@@ -183,7 +188,8 @@ fn linked(observed: &Observed, statuses: &SortedMap<NodeId, (String, Value)>) ->
         .collect()
 }
 
-/// The nodes in `away` whose writes every replica at `addresses` lacks, in some group of an eventual class.
+/// Returns the nodes in `away` that hold the only copy of a write: in some group of the eventual class, every
+/// replica at `addresses` lacks writes of that node.
 async fn sole_holders(class: &Class, addresses: &[String], away: NodeSet) -> NodeSet {
     let path = &format!("/groups?group={}", class.name);
     let ask = |address| async move { Client::new(address, ANSWER_WITHIN, None).get(path).await.ok() };

@@ -1,4 +1,5 @@
-//! [`Operator`]: signs the steps of a change, and deals their threshold keys.
+//! [`Operator`] is the source of the operator's signatures for the steps of a cluster change. It also
+//! generates (deals) the threshold keys of new groups.
 
 use super::Failure;
 use quorate_catalog::{Catalog, Class};
@@ -13,7 +14,7 @@ use std::sync::Arc;
 
 /// The operator's key, or signatures that it has made in advance.
 pub trait Operator: Send + Sync {
-    /// The key that verifies its signatures.
+    /// Returns the public key that verifies the operator's signatures.
     fn public(&self) -> VerifyingKey;
     /// Signs a message. A failure stops the change.
     fn sign(&self, what: Signing<'_>, message: &[u8]) -> Result<HybridSignature, Failure>;
@@ -21,15 +22,16 @@ pub trait Operator: Send + Sync {
     fn deal(&self, recipients: Recipients) -> Option<Dealing> {
         Dealing::deal(recipients, &env::random_bytes())
     }
-    /// The number of a reconfiguration request for group 1. Of two for one epoch, the later has the higher one.
+    /// Returns the sequence number for a reconfiguration request to group 1. Of two requests for one epoch,
+    /// the later has the higher number.
     fn number(&self) -> u64 {
         env::unix_time().as_millis() as u64
     }
-    /// The key itself, which permits need.
+    /// Returns the private key, if it is available. Signing permits for protocol switches needs it.
     fn key(&self) -> Option<&SigningKey> {
         None
     }
-    /// The key that is replacing it.
+    /// Returns the new private key during a rotation of the operator's key.
     fn successor(&self) -> Option<&SigningKey> {
         None
     }
@@ -72,9 +74,9 @@ pub enum Signing<'a> {
 pub enum Signer<'a> {
     /// A change that needs signatures is refused.
     None,
-    /// It is at hand.
+    /// The operator is already available.
     Key(Arc<dyn Operator>),
-    /// Called once the change has passed its checks.
+    /// Loads the key. It is called only once the change has passed its checks.
     Load(&'a dyn Fn() -> Result<SigningKey, Failure>),
 }
 

@@ -1,4 +1,7 @@
-//! Signs and hands out the permits of `quorate ctl adapt permit`, and makes them void.
+//! Signs, distributes and revokes the permits of `quorate ctl adapt permit`.
+//!
+//! A permit is the operator's advance signature for switching a class to another protocol when a trigger
+//! occurs. It is split into secret shares, one for each member of the class.
 
 use super::catalog::Driver;
 use super::dealer::deal_catalog;
@@ -17,7 +20,8 @@ use quorate_replica::sync::env::{Client, random_bytes};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What makes the nodes switch between two protocols. `None` if they never do.
+/// Returns the trigger that makes the nodes switch from one protocol to the other, or `None` if they never
+/// make this switch.
 fn trigger(from: ProtocolKind, to: ProtocolKind) -> Option<Trigger> {
     let (from, to) = (from.capabilities(), to.capabilities());
     match (from.is_byzantine(), from.is_asynchronous(), to.is_asynchronous()) {
@@ -29,7 +33,8 @@ fn trigger(from: ProtocolKind, to: ProtocolKind) -> Option<Trigger> {
     }
 }
 
-/// The protocols that the class `name` may go through, each with its trigger. It refuses what can be refused without the operator's key.
+/// Returns the sequence of protocols that the class `name` may switch to, each with its trigger. It makes all
+/// checks that do not need the operator's key.
 pub fn plan(
     survey: &Survey,
     name: &str,
@@ -93,7 +98,8 @@ pub(crate) async fn permit(
         parts.extend(Permit::split(&begun, &mut catalog, (name, Trigger::Switched), key, &random_bytes()));
     }
     driver.progress(&format!("handing {} shares to the members of {name}", parts.len()));
-    // The first step goes last, so an interrupted command leaves no switch that could begin and not end.
+    // Send the shares of the first step last, so that an interrupted command leaves no switch that could
+    // begin but not end.
     for (holder, part) in parts.iter().rev() {
         let address = addresses.get(holder).ok_or(ChangeError::NodesChanged)?;
         let client = Client::new(address, driver.wait, Some(driver.token.clone()));

@@ -14,13 +14,14 @@ const STAGGER: Duration = Duration::from_secs(2);
 /// The answers to one request, each with the node's admin address.
 #[derive(Default)]
 pub struct Answers {
-    /// The successful ones.
+    /// The successful answers.
     pub values: Vec<(String, Value)>,
-    /// The failed ones.
+    /// The failed requests.
     pub errors: Vec<(String, ClientError)>,
 }
 
-/// Asks the first `at_once` addresses, and the others as needed, until `is_enough`. Then it waits `grace` for those that were asked.
+/// Asks the first `at_once` addresses, and further ones as needed, until `is_enough` holds. Then waits up to
+/// `grace` for the requests that are still open.
 pub(crate) async fn poll<'a, F: Future<Output = Result<Value, ClientError>>>(
     addresses: &'a [String],
     at_once: usize,
@@ -82,7 +83,8 @@ pub fn object(address: &str, reply: &Reply) -> Result<Value, ClientError> {
 }
 
 impl Answers {
-    /// The answer with the highest version among those that `needed` nodes give with the same `fields`.
+    /// Returns an answer whose `fields` are equal in at least `needed` answers. Of several, it returns the
+    /// one with the highest version.
     pub(crate) fn agreed(&self, needed: usize, fields: &[&str]) -> Option<&Value> {
         let values = || self.values.iter().map(|(_, value)| value);
         let votes = |one: &Value| values().filter(|other| fields.iter().all(|f| one[f] == other[f])).count();
@@ -94,7 +96,7 @@ impl Answers {
         self.values.iter().filter(|(_, value)| value["serves"] != false).count()
     }
 
-    /// One line for each of `addresses` that gave no value.
+    /// Returns each of `addresses` that gave no successful answer, with the reason.
     pub fn missing(&self, addresses: &[String]) -> Vec<(String, String)> {
         let why = |address: &String| match self.errors.iter().find(|(other, _)| other == address) {
             Some((_, error)) => explain(error),
@@ -104,7 +106,7 @@ impl Answers {
         addresses.iter().filter(is_missing).map(|address| (address.clone(), why(address))).collect()
     }
 
-    /// Why fewer than `needed` nodes gave the same answer.
+    /// Returns the error that explains why fewer than `needed` nodes gave the same answer.
     pub fn failure(&self, needed: usize) -> Failure {
         let kind = |error: &ClientError| match error {
             ClientError::Connect { .. } | ClientError::Broken { .. } => Kind::NoConnection,
@@ -112,7 +114,8 @@ impl Answers {
             ClientError::Refused { .. } | ClientError::Foreign { .. } => Kind::ServerError,
             ClientError::Unknown { .. } => Kind::Unknown,
         };
-        // A node's own reason says more than a missing connection. A witness always refuses, so a passing reason comes first.
+        // A node's refusal is more informative than a failed connection. A witness always refuses, so a
+        // temporary refusal (503) is preferred.
         let reason = self.errors.iter().map(|(_, error)| error).min_by_key(|error| match kind(error) {
             Kind::NoConnection => 3,
             Kind::Unknown => 2,
@@ -157,7 +160,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// Each address is the answer that it gives.
+    /// Polls fake nodes, whose address string determines their answer.
     fn polled(addresses: &[&str], needed: usize) -> Answers {
         let addresses: Vec<String> = addresses.iter().map(|text| text.to_string()).collect();
         let ask = |address: &str| match address {

@@ -1,7 +1,8 @@
-//! Records the addresses of nodes that have moved.
+//! Records the new addresses of nodes that have moved.
 //!
-//! The nodes run at their new addresses already, so a mistyped address is refused. They may be too many for a quorum of the others, so
-//! every node is first told where to dial them. The change itself is one [`Edit`].
+//! The nodes must already run at their new addresses, so a mistyped address is refused. So many nodes may
+//! have moved that the others are no quorum, so every node first gets the new addresses to dial. The change
+//! itself is one [`Edit`] of the membership.
 
 use super::nodes::{ANSWER_WITHIN, Nodes, admins};
 use super::poll::get;
@@ -31,14 +32,14 @@ pub struct Location {
 }
 
 impl Location {
-    /// Of the node that has this configuration.
+    /// Returns the location of the node that has this configuration.
     pub fn of(config: &Resolved) -> Location {
         let Member { peer, client, admin, .. } = configured(config);
         Location { id: config.member_id(), peer, client, admin }
     }
 }
 
-/// Such as "node 2" or "nodes 1, 2".
+/// Formats the nodes' ids, such as "node 2" or "nodes 1, 2".
 pub(super) fn names(moved: &[Location]) -> String {
     let ids: Vec<String> = moved.iter().map(|it| it.id.to_string()).collect();
     format!("node{} {}", if ids.len() == 1 { "" } else { "s" }, ids.join(", "))
@@ -57,7 +58,8 @@ pub(super) fn relocated(now: &Membership, moved: &[Location]) -> Membership {
     next
 }
 
-/// The same, if all of them are members and no address is taken.
+/// Like `relocated`, but fails if a moved node is not a member, or if an address is too long or belongs to
+/// another member.
 pub(super) fn checked(now: &Membership, moved: &[Location]) -> Result<Membership, String> {
     let next = relocated(now, moved);
     for Location { id, peer, client, admin } in moved {
@@ -130,7 +132,7 @@ impl Control<'_> {
         endpoints
     }
 
-    /// Returns a warning for each node that was not told.
+    /// Sends the new addresses to every node. Returns a warning for each node that did not accept them.
     async fn announce_moves(&self, endpoints: &[String], moved: &[Location]) -> Result<Vec<String>, Failure> {
         (self.progress)(&format!("telling every node where to find {}", names(moved)));
         let body = json!(moved.iter().map(|it| (it.id.get(), &it.peer)).collect::<Vec<_>>()).to_string();

@@ -1,7 +1,8 @@
-//! Gives a running node new identity keys. The node creates them itself, so the private halves never leave it.
+//! Gives a running node new identity keys. The node creates them itself, so the private keys never leave it.
 //!
-//! Every Byzantine-tolerant class lists the new signing key first. Then group 1 lists the keys in its next epoch, and the node reconnects.
-//! It shows its previous key to a peer that refuses the current one, so that a peer that was down can catch up.
+//! First every Byzantine-tolerant class lists the new signing key. Then group 1 lists the keys in its next
+//! epoch, and the node reconnects. If a peer refuses the current key, the node presents its previous key, so
+//! that a peer that was down can catch up.
 
 use super::nodes::{self, ask_all};
 use super::{Failure, Kind, PAUSE};
@@ -17,9 +18,9 @@ use quorate_runtime::http::token::Token;
 use serde_json::Value;
 use std::time::Duration;
 
-/// How long a node may lag behind its previous rotation.
+/// How long a node may take to apply its previous key rotation.
 const LAG_MAX: Duration = Duration::from_secs(5);
-/// How long the links of a node get to come up again.
+/// How long to wait for a node's peer connections to come up again.
 const RELINK_WITHIN: Duration = Duration::from_secs(5);
 
 /// The member with this id, if it can be asked for new keys.
@@ -30,7 +31,8 @@ pub fn member(id: MemberId, now: &Membership) -> Result<&Member, Failure> {
         .ok_or_else(|| Failure::new(Kind::Usage, format!("node {id} has no admin address in the membership")))
 }
 
-/// Asks a node for its next keys, and returns the member with them. It gives the same keys until they are in force.
+/// Asks a node for its next keys, and returns the member with these keys. The node returns the same keys
+/// until they are in force.
 pub(crate) async fn with_next_keys(id: MemberId, member: &Member, token: &Token) -> Result<Member, Failure> {
     let client = Client::new(&member.admin, HTTP_TIMEOUT, Some(token.clone()));
     let ask = async || {
@@ -54,7 +56,8 @@ pub(crate) async fn with_next_keys(id: MemberId, member: &Member, token: &Token)
     Ok(next)
 }
 
-/// Hands a committed membership to a node that may have no link, because it knows only revoked keys of its peers.
+/// Sends a committed membership to a node's admin endpoint. The node may have no peer connections, because it
+/// knows only revoked keys of its peers.
 pub(super) async fn hand_over(
     address: &str,
     membership: &Membership,
@@ -64,7 +67,8 @@ pub(super) async fn hand_over(
     client.post_body("/members?notice", &Notice::encode(membership)).await.map(drop)
 }
 
-/// Waits until every member that answers would refuse the revoked keys, also after a restart. Returns the members that may not.
+/// Waits until every member that answers would refuse the revoked keys, even after a restart. Returns the
+/// members that have not confirmed this.
 pub async fn await_members(
     now: &Membership,
     config: &Resolved,
@@ -82,7 +86,7 @@ pub async fn await_members(
                 current.push(address);
             } else if env::since(begun) < wait {
                 if is_late && has_learners(config) && answer["epoch"].as_u64() < Some(now.epoch) {
-                    // The next round shows whether it has helped.
+                    // Ignore the result, because the next round shows whether the node has the membership.
                     let _ = hand_over(&address, now, token).await;
                 }
                 asked.push(address);
@@ -95,7 +99,7 @@ pub async fn await_members(
     behind.map(|member| now.id_at(member.id)).collect()
 }
 
-/// Gives a node a moment to link with its new keys, so that two nodes are not without links at once.
+/// Waits briefly for a node to reconnect with its new keys, so that two nodes are never disconnected at once.
 pub async fn await_links(member: &Member, config: &Resolved) {
     let is_down = |peer: &Value| peer["up"] == false;
     let has_link_down =

@@ -1,7 +1,8 @@
-//! [`Remote`]: group 1, reached through the admin endpoints.
+//! [`Remote`] reads and changes the membership of group 1 through the nodes' admin endpoints.
 //!
-//! With learners, a request goes to the leader; without a leader, the voter that has committed most stands in for it. A signed request
-//! goes to every member.
+//! In a protocol with learners, a request goes to the leader. If the protocol has no leader, the voter with
+//! the highest commit index takes that role. In a Byzantine-tolerant protocol, the signed request goes to
+//! every member.
 
 use super::edit::Rules;
 use super::editor::{Group, Pending, View};
@@ -21,9 +22,10 @@ pub(super) struct Remote<'a> {
     pub rules: Rules,
     /// Whether changes need the operator's signature.
     pub needs_signature: bool,
-    /// The advice for a new node that does not run.
+    /// The advice to print if a new node is not running.
     pub how_to_start: &'a str,
-    /// Whether the members' own admin addresses are asked. A node under two addresses would count twice.
+    /// Whether to ask the admin addresses that the membership lists, instead of the given endpoints. The two
+    /// are not mixed, because a node under two addresses would count twice.
     follows_members: bool,
     known: RefCell<Known>,
 }
@@ -67,7 +69,7 @@ impl<'a> Remote<'a> {
         })
     }
 
-    /// The newest members that it has seen.
+    /// Returns the newest membership seen so far.
     pub fn membership(&self) -> Membership {
         self.known.borrow().membership.clone()
     }
@@ -98,7 +100,7 @@ impl<'a> Remote<'a> {
         let leaderless = "no node of group 1 takes the request; start a majority of the voters";
         let (address, membership, answer) =
             self.find_leader().await.ok_or(Pending::Waiting(leaderless.into()))?;
-        // The operator must not sign what follows from a membership that a faulty leader made up.
+        // The operator must not sign a change that is based on a membership forged by a faulty leader.
         if self.needs_signature && !self.rules.is_approved(&membership) {
             let message = format!(
                 "the leader at {address} reports members of epoch {} that the operator has not signed, so a node of group 1 is faulty",
@@ -118,7 +120,8 @@ impl<'a> Remote<'a> {
                 _ if follower["up"] != true => {
                     (matched, format!("node {id} is not connected; {}", self.how_to_start))
                 }
-                // A transfer reports no position, so it counts as progress while the link is up.
+                // A snapshot transfer reports no position, so it counts as progress as long as the node is
+                // connected.
                 Some("snapshot") => {
                     (env::unix_time().as_millis() as u64, format!("node {id} is receiving a snapshot"))
                 }
@@ -162,7 +165,8 @@ impl<'a> Remote<'a> {
     }
 
     async fn submit_to_leader(&self, request: &[u8], is_dry_run: bool) -> Result<(), Pending> {
-        // The next view looks for the leader anew unless this one takes the request. It may be cut off.
+        // Forget the leader unless it accepts the request, because it may be cut off. The next `view` then
+        // searches again.
         let leader = self.known.borrow_mut().leader.take().unwrap_or_default();
         let path = if is_dry_run { "/members?dry_run" } else { "/members" };
         self.post(&leader, path, request).await.map_err(|error| match error {
@@ -178,7 +182,8 @@ impl<'a> Remote<'a> {
         Ok(())
     }
 
-    /// One correct member that takes the request has it ordered.
+    /// Submits a signed request to all members. It succeeds if f + 1 accept, because one correct member is
+    /// enough to get the request ordered.
     async fn submit_to_members(&self, request: &[u8]) -> Result<(), Pending> {
         let Known { addresses, membership, .. } = self.known.borrow().clone();
         let replies =

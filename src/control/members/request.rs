@@ -1,4 +1,5 @@
-//! What a caller gives to [`Control::submit`](super::Control::submit), and what it gets back.
+//! The request, options and result types of [`Control::submit`](super::Control::submit), which changes a
+//! cluster.
 
 use super::{Edit, Failure, Plan, Trust};
 use crate::backup::class::ClassBackup;
@@ -27,24 +28,25 @@ pub enum Request {
     Class(String, ClassChange<MemberId>),
     /// A running node gets new keys.
     RotateKeys(MemberId),
-    /// This key replaces the operator's in all groups. The signer has the old one, also when the request is repeated.
+    /// This key replaces the operator's key in all groups. The signer must have the old key, even when the
+    /// request is repeated.
     RotateOperator(Box<SigningKey>),
     /// The class with this name gets a memory quota in bytes; 0 for none. `None` keeps its eviction policy.
     Quota(String, u64, Option<Eviction>),
-    /// A class gets other partitions. `None` keeps a number as it is.
+    /// A class gets another number of partitions or replicas. `None` keeps the current number.
     Resize {
         /// The name of the class.
         name: String,
-        /// The number of its groups.
+        /// The number of partitions, each of which is one group.
         partitions: Option<u32>,
-        /// The members of each; 0 for all nodes.
+        /// The number of replicas of each partition; 0 for all nodes.
         replicas: Option<u8>,
         /// With zero trust, the nodes that may copy the keys of a Byzantine-tolerant class.
         trusted: Vec<MemberId>,
     },
-    /// A class gets the keys of a backup instead of its own.
+    /// The keys of a class are replaced with those of a backup.
     Restore(Arc<ClassBackup>),
-    /// The policy of zero trust changes.
+    /// The zero-trust policy changes.
     Trust(Trust),
     /// Replicas and leaders spread evenly over the nodes.
     Rebalance,
@@ -52,21 +54,21 @@ pub enum Request {
     Edit(Edit),
     /// The class with this name gets another protocol.
     Switch(String, ProtocolKind),
-    /// A node hands over every leadership.
+    /// A node hands over its leadership in all groups.
     Drain {
         /// `None` for the node at the only endpoint.
         node: Option<MemberId>,
-        /// Lets it lead again instead.
+        /// Ends the drain instead, so that the node may lead again.
         undo: bool,
     },
-    /// Finishes everything that has begun.
+    /// Finishes all unfinished changes.
     Resume,
-    /// Takes back the newest change that has begun.
+    /// Rolls back the newest unfinished change.
     Cancel,
 }
 
 impl Request {
-    /// The node that it adds.
+    /// Returns the node that this request adds.
     pub(super) fn joiner(&self) -> Option<&Joiner> {
         match self {
             Request::Add(new, _) | Request::Replace(_, new) => Some(new),
@@ -101,18 +103,17 @@ pub struct Options {
     pub accept_data_loss: bool,
     /// The request comes from healing.
     pub by_healing: bool,
-    /// The advice for the case that the new node does not run.
+    /// The advice to print if the new node is not running.
     pub how_to_start: Option<String>,
 }
 
-/// A change that is complete, or with `dry_run` planned.
+/// The result of a completed change, or of a planned one with `dry_run`.
 #[derive(Clone, Debug, Default)]
 pub struct Outcome {
-    /// Its plan.
     pub plan: Plan,
     /// The members of group 1. A switch and a drain do not report them.
     pub membership: Membership,
-    /// The epoch certificates that lead to them, if group 1 is Byzantine-tolerant.
+    /// The epoch certificates that lead to this membership, if group 1 is Byzantine-tolerant.
     pub certificates: Vec<EpochCertificate>,
     /// The newest catalog, if the change has read one.
     pub catalog: Option<Catalog>,

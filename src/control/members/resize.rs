@@ -1,4 +1,8 @@
-//! `Resizer`: takes a resize through its phases. Each follows from the catalog and the nodes' reports, so anyone can continue it.
+//! `Resizer` changes the number of partitions or replicas of a class, by copying its keys into new groups.
+//!
+//! The phases are `Copying` (the old groups still serve), `Paused` (commands wait), `Frozen` (the last writes
+//! are copied) and `Switched` (the new groups serve). The next step always follows from the catalog and the
+//! nodes' reports, so another command can continue an interrupted resize.
 
 use super::catalog::Driver;
 use super::nodes::ANSWER_WITHIN;
@@ -14,9 +18,10 @@ use quorate_replica::groups::copies::{Copying, Report};
 use quorate_replica::sync::env;
 use std::time::Duration;
 
-/// A copy that has failed begins again in new groups, this often in all.
+/// The total number of attempts. After a failed copy, the next attempt starts with new groups.
 const ATTEMPTS_MAX: usize = 3;
-/// Clients pause once a round of changes takes less than this, or after this many rounds.
+/// Clients are paused once a round of copying recent writes takes at most `ROUND_MS_AIM` milliseconds, or
+/// after `ROUNDS_MAX` rounds.
 const ROUND_MS_AIM: u64 = 100;
 const ROUNDS_MAX: u64 = 12;
 /// How long commands in flight get to finish. Later ones get `-TRYAGAIN`.
@@ -32,9 +37,10 @@ pub(super) struct Resizer<'a> {
     pub driver: &'a Driver,
     pub nodes: &'a Membership,
     pub level: u64,
-    /// The newest committed version.
+    /// The newest committed catalog.
     pub catalog: &'a mut Catalog,
-    /// The addresses that have answered last. A dead node must not lengthen the pause.
+    /// The addresses that answered the last request. Only they are asked while clients are paused, so that a
+    /// dead node does not lengthen the pause.
     pub answering: Vec<String>,
 }
 
@@ -50,7 +56,8 @@ pub fn check_not_resizing(catalog: &Catalog) -> Result<(), Failure> {
 }
 
 impl Resizer<'_> {
-    /// Gives the class this size. Without one, it only ends the resize in progress, by taking it back if it can.
+    /// Resizes the class to `size`. With `None`, it only ends the resize in progress, by rolling it back if
+    /// that is still possible.
     pub async fn run(&mut self, name: &str, size: Option<Size>) -> Result<(), Failure> {
         let (mut failures, nodes_changed, mut paused) =
             (Vec::<String>::new(), self.catalog.nodes_changed, None);
@@ -115,14 +122,14 @@ impl Resizer<'_> {
             if !self.publish(self.catalog.with_phase(next)).await?
                 && self.catalog.resize().is_none_or(|now| now.phase == Phase::Cancelled)
             {
-                // Another command has ended it, and may have been meant to cancel this one.
+                // Another command has ended the resize, perhaps in order to cancel it, so do not try again.
                 failures.resize(ATTEMPTS_MAX, "another command has cancelled it".into());
             }
         }
         Err(super::contended())
     }
 
-    /// Returns whether this version has won.
+    /// Proposes `next`. Returns whether it was committed, and not another command's version.
     pub(super) async fn publish(&mut self, next: Catalog) -> Result<bool, Failure> {
         let (committed, has_won) =
             with_retries(self.driver.wait, || self.driver.commit(self.catalog, next.clone())).await?;
@@ -130,7 +137,8 @@ impl Resizer<'_> {
         Ok(has_won)
     }
 
-    /// The nodes may be doing the same, so a failure does not take the restore back.
+    /// Fences the old groups, and switches to the restored ones. The nodes may be doing this themselves, so a
+    /// failure does not roll the restore back.
     async fn switch_restore(&mut self) -> Result<(), Failure> {
         let (driver, version) = (self.driver, self.catalog.version);
         let old = self.catalog.resize().map_or(0, |resize| resize.from.start);
@@ -186,7 +194,8 @@ impl Resizer<'_> {
         reports
     }
 
-    /// It goes by the address, because a node could claim the id of another.
+    /// Whether the node at `address` may copy the class under the zero-trust policy. The node is identified
+    /// by its address, because it could claim the id of another node.
     fn may_copy(&self, address: &str) -> bool {
         let is_guarded =
             self.catalog.resizing().is_some_and(|class| self.catalog.is_guarded(class.first_group));
@@ -200,7 +209,7 @@ impl Resizer<'_> {
         serde_json::from_value(self.driver.post(address, &path, &body, ANSWER_WITHIN).await.ok()?).ok()
     }
 
-    /// Has a member copy each old group, unless one does.
+    /// Assigns each old group that no node is copying yet to one of its members.
     async fn begin_copies(&mut self, resize: &Resize) -> Result<(), String> {
         let reports = self.ask(true).await;
         let mut orders = vec![Vec::new(); reports.len()];
@@ -215,7 +224,7 @@ impl Resizer<'_> {
             let has_data = |at: &usize| {
                 members.voters().without(members.witnesses).iter().any(|it| it == NodeId(reports[*at].node))
             };
-            // Each attempt has other ids, and so begins with another node.
+            // The catalog version differs in each attempt, so each attempt starts with another node.
             let rank =
                 |at: &usize| (orders[*at].len(), (*at + self.catalog.version as usize / 2) % reports.len());
             let at = (0..reports.len())

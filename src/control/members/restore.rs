@@ -1,7 +1,9 @@
-//! Replaces a class with a backup. It is a resize in which this process is the source of the keys.
+//! Replaces the keys of a class with those of a backup. This is a resize (a copy into new groups) in which
+//! this process supplies the keys.
 //!
-//! The old groups serve while the new ones are filled, so a failure until then changes nothing. Only this process can fill them, so
-//! anyone else takes such a restore back. Once they are complete, the remaining phases need no backup, and anyone can continue them.
+//! The old groups serve while the new ones are filled, so a failure during that time changes nothing. Only
+//! this process can fill the new groups, so any other command rolls such a restore back. Once they are full,
+//! the remaining phases need no backup, and any command can continue them.
 
 use super::catalog::Driver;
 use super::nodes::ANSWER_WITHIN;
@@ -26,15 +28,17 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 const PATH: &str = "/catalog/restore";
-/// The groups that get a batch at one time.
+/// The maximum number of groups to which batches are sent concurrently.
 const WINDOW: usize = 8;
-/// How often the first version may lose against another command's.
-const BEGINNINGS_MAX: usize = 8;
-/// A node gives up on a batch earlier, so after this long it has stopped.
+/// The number of attempts to publish the catalog version that begins the restore. An attempt fails if another
+/// command publishes first.
+const BEGIN_ATTEMPTS_MAX: usize = 8;
+/// The timeout for sending a batch. A running node gives up on a batch sooner, so a node that takes this long
+/// has stopped.
 const SEND_WITHIN: Duration = Duration::from_secs(45);
 const SHOW_EVERY: Duration = Duration::from_secs(1);
 
-/// A node that can pass batches on.
+/// A node that can forward batches to the new groups.
 #[derive(Deserialize)]
 struct Relay {
     #[serde(skip)]
@@ -60,7 +64,7 @@ impl Relay {
         Ok(Relay { address, piece_bytes: relay.piece_bytes.max(4 << 10), ..relay })
     }
 
-    /// The nodes that answer, at least one.
+    /// Returns the nodes that answer, or an error if none does.
     async fn find(clients: impl Iterator<Item = Client>) -> Result<Vec<Relay>, Failure> {
         let (mut relays, mut failures) = (Vec::new(), Vec::new());
         for answer in env::join_all(clients.map(Relay::ask)).await {
@@ -74,7 +78,8 @@ impl Relay {
     }
 }
 
-/// A fast clock must not make keys count as expired, so this is the time of the slowest.
+/// Returns the earliest time of the relays' clocks and the local one, so that a fast clock does not make keys
+/// count as expired.
 fn earliest_time(relays: &[Relay]) -> Stamp {
     Stamp(relays.iter().map(|relay| relay.time_ms).fold(env::unix_time().as_millis() as u64, u64::min))
 }
@@ -92,7 +97,7 @@ impl Control<'_> {
 }
 
 impl Resizer<'_> {
-    /// `up` are the nodes that the plan counts on.
+    /// Restores the class from `backup`. `up` holds the nodes that the plan assumes to be running.
     pub async fn restore(&mut self, backup: &ClassBackup, up: NodeSet) -> Result<(), Failure> {
         let (name, key) = (backup.name(), SigningKey::from_entropy(env::random_bytes()));
         let new = self.begin_restore(backup, &key, up).await?;
@@ -145,7 +150,7 @@ impl Resizer<'_> {
     ) -> Result<Class, Failure> {
         let restore = Restore { sources: backup.partitions(), key: key.public(), switch_signature: None };
         let nodes_changed = self.catalog.nodes_changed;
-        for _ in 0..BEGINNINGS_MAX {
+        for _ in 0..BEGIN_ATTEMPTS_MAX {
             if self.catalog.nodes_changed != nodes_changed {
                 return Err(ChangeError::NodesChanged.into());
             }
@@ -172,7 +177,8 @@ impl Resizer<'_> {
         Ok(())
     }
 
-    /// From here on anyone finishes the restore. Returns false if it was cancelled.
+    /// Moves the restore to the phase `Paused`, after which any command can finish it. Returns false if the
+    /// restore was cancelled.
     async fn pause(&mut self, new: &Class) -> Result<bool, Failure> {
         self.ask(true).await;
         while self.is_restoring(new) && self.catalog.resize().is_some_and(|it| it.phase == Phase::Copying) {
@@ -214,8 +220,11 @@ impl Resizer<'_> {
     }
 }
 
-/// A continuous backup has only checkpoints of an eventual class. Without new ones, it would restore the moments after the switch
-/// from those of half-filled groups. A destination that is away must not prevent the restore.
+/// Waits until the continuous backup has checkpoints of the filled groups.
+///
+/// A continuous backup stores an eventual class only as checkpoints. Without new ones, a restore to a time
+/// after the switch would use checkpoints of half-filled groups. An unreachable destination causes only a
+/// warning, because it must not prevent the restore.
 async fn await_checkpoints(driver: &Driver, class: &str) {
     driver.progress("waiting until the continuous backup has the new groups");
     let mut needed_ms = None;
@@ -234,7 +243,7 @@ async fn await_checkpoints(driver: &Driver, class: &str) {
     }
 }
 
-/// The class that the backup was checked against.
+/// Returns the class to restore. Fails if it has changed since the backup was checked against it.
 pub(super) fn checked_class<'a>(catalog: &'a Catalog, backup: &ClassBackup) -> Result<&'a Class, Failure> {
     let (class, checked) = (active_class(catalog, backup.name())?, &backup.class);
     let shape =
@@ -253,9 +262,9 @@ struct Upload<'a> {
     relays: Vec<Relay>,
     /// The relay in use.
     current: Cell<usize>,
-    /// For an eventual class, the other members that must get the keys.
+    /// For an eventual class, the number of other members that must get the keys.
     copies_needed: Option<usize>,
-    /// Invariant: at most `WINDOW`.
+    /// The batches that have not been sent yet. Invariant: at most `WINDOW`.
     waiting: SortedMap<GroupId, Bytes>,
     sent_bytes: u64,
     shown: Instant,
@@ -268,7 +277,7 @@ impl<'a> Upload<'a> {
         let (members, is_eventual) = (new.members.and(up), new.protocol.capabilities().is_eventual());
         let (mut first, others): (Vec<_>, _) =
             relays.into_iter().partition(|it| members.contains(NodeId(it.node)));
-        // Each attempt has other ids, and so begins with another node.
+        // Each attempt has other group ids, and so starts with another node.
         let turn = (new.first_group.0 / new.partitions) as usize % first.len().max(1);
         first.rotate_left(turn);
         // Another replica of an eventual group might lack the earlier batches, and would take the rest as concurrent writes.
@@ -310,7 +319,8 @@ impl<'a> Upload<'a> {
         }
     }
 
-    /// A repeated batch has no further effect.
+    /// Sends a batch, and retries through other relays. Retries are safe, because a repeated batch has no
+    /// further effect.
     async fn send(&self, group: GroupId, batch: &[u8]) -> Result<(), Failure> {
         let (path, begun, mut refusals) = (format!("{PATH}?group={group}"), env::now(), 0);
         loop {
@@ -319,7 +329,7 @@ impl<'a> Upload<'a> {
             else {
                 return Ok(());
             };
-            // One node may lag or be faulty, so a refusal is final only when each has given it.
+            // One node may lag or be faulty, so a refusal is final only when every relay has refused.
             refusals += usize::from(matches!(error, ClientError::Refused { status, .. } if status != 503));
             let is_gone = self.copies_needed.is_some() && !matches!(error, ClientError::Refused { .. });
             if is_gone || self.relays.len() < refusals || self.driver.wait <= env::since(begun) {
@@ -330,7 +340,8 @@ impl<'a> Upload<'a> {
         }
     }
 
-    /// A faulty node could have acknowledged a batch and dropped it, so enough nodes must confirm this.
+    /// Waits until enough nodes confirm that the group has all its keys. A faulty node could have
+    /// acknowledged a batch and dropped it.
     async fn await_complete(&self, group: GroupId) -> Result<(), Failure> {
         let (path, driver) = (&format!("{PATH}?complete={group}"), self.driver);
         let Some(needed) = self.copies_needed else {

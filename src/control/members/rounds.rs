@@ -1,7 +1,9 @@
-//! [`Rounds`]: changes the members of many groups, a bounded number at a time.
+//! [`Rounds`] moves many consensus groups to their target members, a bounded number at a time. A group is
+//! open while its members are being changed.
 //!
-//! Each round names the open groups to every node (`POST /catalog/move`). A node takes the next step for those that it leads, or submits
-//! the operator's signed request, and reports which have reached their target.
+//! Each round sends the list of open groups to every node (`POST /catalog/move`). A node takes the next step
+//! for the groups that it leads, or submits the operator's signed request. It then reports which groups have
+//! reached their target.
 
 use super::catalog::Driver;
 use super::editor::RESUBMIT_AFTER;
@@ -18,16 +20,19 @@ use quorate_runtime::http::client::ClientError;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
-/// The groups that change at one time. Each may be sending a snapshot.
+/// The maximum number of groups that change at one time. Each may be sending a snapshot.
 const OPEN_MAX: usize = 128;
-/// A group whose change is signed counts as this many, because it fills a whole window of slots and takes a snapshot on every member.
+/// A group whose change is signed counts as this many towards `OPEN_MAX`, because the change fills a whole
+/// window of log slots and takes a snapshot on every member.
 const SIGNED_WEIGHT: usize = 8;
-/// The same with a post-quantum operator, so that the signatures of a round fit into one request body.
+/// Replaces `SIGNED_WEIGHT` if the operator's key is post-quantum, so that the signatures of a round fit into
+/// one request body.
 const COSIGNED_WEIGHT: usize = 32;
 const ROUND_PAUSE: Duration = Duration::from_millis(40);
-/// How long a node may take for a round. One that does not answer in time is left out of the rounds for as long.
+/// The timeout for a node's answer in a round. A node that misses it is left out of the rounds for the same
+/// time.
 const ANSWER_WITHIN: Duration = Duration::from_secs(4);
-/// How often progress is shown, and how often while there is none.
+/// The intervals between progress lines: while groups are moving, and while none is.
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 const OBSTACLE_EVERY: Duration = Duration::from_secs(5);
 
@@ -50,7 +55,7 @@ pub(super) struct Rounds<'a> {
 struct Open<'a> {
     class: &'a Class,
     placement: &'a Placement,
-    /// The hosts that have reported the target.
+    /// The hosts that have reported that the group has reached its target.
     done: NodeSet,
     submitted: Option<Instant>,
     note: Option<String>,
@@ -71,9 +76,9 @@ impl<'a> Rounds<'a> {
         Rounds { mover, driver: mover.driver, slow: SortedMap::new() }
     }
 
-    /// The nodes that answer, once `awaited` is among them.
+    /// Returns the nodes that answer. It first waits until `awaited` is among them.
     pub async fn answering(&mut self, awaited: Option<MemberId>) -> Result<NodeSet, Failure> {
-        let (begun, mut has_said) = (env::now(), false);
+        let (begun, mut has_reported) = (env::now(), false);
         loop {
             let answering: NodeSet = self.ask("", &[]).await.into_keys().collect();
             let Some(id) = awaited.filter(|id| !answering.contains(id.position())) else {
@@ -83,7 +88,7 @@ impl<'a> Rounds<'a> {
                 let why = format!("node {id} is to host groups, but does not answer; start it");
                 return Err(Failure::new(Kind::Unhealthy, why));
             }
-            if !std::mem::replace(&mut has_said, true) {
+            if !std::mem::replace(&mut has_reported, true) {
                 self.driver
                     .progress(&format!("waiting for node {id}, which is to host groups; start it now"));
             }
@@ -145,7 +150,7 @@ impl<'a> Rounds<'a> {
         Ok(Ended::Reached)
     }
 
-    /// Returns false if the catalog is outdated.
+    /// Runs one round. Returns false if the catalog is outdated.
     async fn round(
         &mut self,
         (catalog, digest): (&Catalog, &str),
@@ -189,7 +194,7 @@ impl<'a> Rounds<'a> {
         rules::missing(group.class, group.placement, group.done, self.mover.up)
     }
 
-    /// What the first open group waits for, as the end of a sentence.
+    /// Describes what the first open group waits for, as a suffix for a progress line or an error.
     fn obstacle(&self, open: &SortedMap<GroupId, Open<'_>>) -> String {
         let Some((id, group)) = open.first_key_value() else { return String::new() };
         let nodes: Vec<String> =
@@ -199,7 +204,7 @@ impl<'a> Rounds<'a> {
         format!(" (group {id} of {:?}: {why})", group.class.name)
     }
 
-    /// Posts one round to every node, and returns one answer for each that gave one.
+    /// Posts one round to every node, and returns the answers by node.
     async fn ask(&mut self, digest: &str, groups: &[(u32, Option<String>)]) -> SortedMap<NodeId, Value> {
         self.slow.retain(|_, at| env::since(*at) < ANSWER_WITHIN);
         let addresses: Vec<String> = self
@@ -233,7 +238,8 @@ impl<'a> Rounds<'a> {
             .collect()
     }
 
-    /// The node that has answered. A node cannot speak for another whose listed address is among those that are asked.
+    /// Identifies the node that has answered from `address`. The id in the answer is not accepted if the
+    /// address belongs to another member, or if the claimed node's own address is among those that are asked.
     fn node_at(&self, address: &str, answer: &Value) -> Option<NodeId> {
         let members = &self.mover.nodes.members;
         let claimed = members.iter().find(|member| answer["node"] == member.id.0)?;

@@ -1,4 +1,8 @@
-//! What each kind of class needs for a stage of a move, and when one of its groups has moved. Nothing here does I/O.
+//! The safety rules for moving a class (a key prefix with its own consensus groups) to other nodes: which
+//! nodes must be up for each stage, and when a group counts as moved. Nothing here does I/O.
+//!
+//! A position is the small number that identifies a member inside the protocols; a new node may reuse that of
+//! a removed node. An era is the span of a group's log that runs under one protocol.
 
 use super::stages::Stage;
 use super::{Failure, Kind};
@@ -13,7 +17,9 @@ pub(super) fn changed<'a>(before: &'a Catalog, next: &'a Catalog) -> impl Iterat
     })
 }
 
-/// Refuses an id that would needlessly keep a removed node from handing over its eventual writes, which bear its position.
+/// Refuses an id that reuses the position of a removed replica of an eventual class, if an unused position is
+/// available. The removed node's writes carry its position, so it could no longer hand them over if it
+/// returned.
 pub(crate) fn check_position(id: MemberId, nodes: &Membership, catalog: &Catalog) -> Result<(), String> {
     let (position, is_used) = (id.position(), |id: MemberId| nodes.retired.contains(id.position()));
     let had_replica = |class: &&Class| {
@@ -48,7 +54,8 @@ pub fn check(catalog: &Catalog, stage: &Stage, up: NodeSet) -> Result<(), Failur
             }
             let old = catalog.class_of(class.first_group).unwrap_or(class);
             let before = catalog.placement(old);
-            // Some groups of an interrupted move may have left the current members behind.
+            // Skip this check for an interrupted move, because some of its groups may no longer have the
+            // members in `current`.
             if before.target.is_none() {
                 check_quorum(catalog, old, &before.current, up)?;
             }
@@ -74,7 +81,8 @@ pub(super) fn check_quorum(
 
 fn check_target(catalog: &Catalog, class: &Class, up: NodeSet) -> Result<(), Failure> {
     let placement = catalog.placement(class);
-    // No quorum proves that the new members of an eventual class have its data.
+    // An eventual class has no quorum whose reports prove that the new members have its data, so the current
+    // members must be available.
     if class.protocol.capabilities().is_eventual() {
         check_quorum(catalog, class, &placement.current, up)?;
     }
@@ -86,7 +94,8 @@ fn check_target(catalog: &Catalog, class: &Class, up: NodeSet) -> Result<(), Fai
     Err(Failure::new(Kind::Unhealthy, message))
 }
 
-/// A log that is sealed without a quorum of the new era would stay so until that quorum is there.
+/// Refuses a switch unless a quorum of the new era is up. Otherwise the old era's log would stop, and the
+/// class would take no writes until that quorum returned.
 pub(super) fn check_switch(class: &Class, up: NodeSet) -> Result<(), Failure> {
     let (needed, count) = (class.switch_quorum(), class.members.and(up).len());
     if needed <= count {
@@ -100,7 +109,7 @@ pub(super) fn check_switch(class: &Class, up: NodeSet) -> Result<(), Failure> {
     Err(Failure::new(Kind::Unhealthy, message))
 }
 
-/// The numbers, if too few of the voters are up.
+/// Returns a description of the shortage if too few of the voters are up for a quorum.
 fn shortage(catalog: &Catalog, class: &Class, members: &Configuration, up: NodeSet) -> Option<String> {
     let (voters, reachable) = (members.voters().len(), members.voters().and(up).len());
     let needed = match members.quorum(class) {
@@ -112,12 +121,12 @@ fn shortage(catalog: &Catalog, class: &Class, members: &Configuration, up: NodeS
     (!has_quorum).then(|| format!("{reachable} of {voters} voters are reachable, and {needed}"))
 }
 
-/// The hosts whose report a group still waits for, after those in `done`. Empty once it has moved. `up` are the nodes that the plan
-/// has counted on.
+/// Returns the hosts whose report a group still waits for, given that those in `done` have reported. The set
+/// is empty once the group has moved. `up` holds the nodes that the plan assumes to be running.
 pub fn missing(class: &Class, placement: &Placement, done: NodeSet, up: NodeSet) -> NodeSet {
     let (target, capabilities) = (placement.goal(), class.protocol.capabilities());
     let (is_decided, awaited) = if capabilities.is_eventual() {
-        // Every host may have writes of its own, also the one that leaves.
+        // Every host may have writes of its own, including the host that leaves.
         (!target.members.and(done).is_empty(), placement.positions())
     } else if capabilities.is_byzantine() {
         // A quorum includes f + 1 correct replicas with the state, so the nodes that leave may delete theirs.

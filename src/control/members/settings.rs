@@ -1,4 +1,5 @@
-//! [`Setting`]: a step that is one version of the catalog. Quotas and the operator key change by such steps.
+//! [`Setting`] is a step of a cluster change that consists of publishing one version of the catalog. Memory
+//! quotas, the number of shards and the operator key change by such steps.
 
 use super::catalog::Driver;
 use super::nodes::ANSWER_WITHIN;
@@ -16,9 +17,9 @@ use quorate_runtime::config::units::show_size;
 use std::fmt;
 use std::time::Duration;
 
-/// How often a step may lose its compare-and-set.
+/// The number of attempts of a step. An attempt fails if another command publishes a version first.
 const ATTEMPTS_MAX: usize = 32;
-/// One answer describes this many groups.
+/// The number of groups in one page of `GET /groups`.
 const GROUPS_PER_PAGE: usize = 256;
 
 /// A change of the catalog that the nodes follow by themselves.
@@ -35,7 +36,8 @@ pub enum Setting {
 }
 
 impl Setting {
-    /// The version after `catalog`, unsigned; `None` if the change has been made. Without an operator, a rotation gets a blank signature.
+    /// Returns the unsigned version that follows `catalog`, or `None` if the change has already been made.
+    /// Without an operator, a key rotation gets a placeholder signature.
     pub(super) fn apply(
         &self,
         catalog: &Catalog,
@@ -92,7 +94,7 @@ impl Setting {
                 Some(catalog.end_rotation())
             }
         };
-        // A blank signature lacks the post-quantum half.
+        // A placeholder signature lacks the post-quantum half, so reserve space for a full signature.
         let reserve = if operator.is_none() {
             HybridSignature::size(catalog.default_class().is_post_quantum())
         } else {

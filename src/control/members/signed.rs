@@ -1,7 +1,10 @@
-//! Finds the members of a Byzantine-tolerant group 1.
+//! Finds the current members of a Byzantine-tolerant group 1, the consensus group that stores the cluster's
+//! membership.
 //!
-//! The chain of epoch certificates is verified from the configured members on, so it does not matter who shows it. A later epoch, whose
-//! chain nobody has any more, counts when more than f addresses report it alike.
+//! An epoch certificate proves the membership of one epoch with signatures from the previous epoch. The chain
+//! of certificates is verified starting at the configured members, so it does not matter which node supplies
+//! it. If no node still has the chain to a later epoch, that epoch is accepted when more than f addresses
+//! report it identically.
 
 use super::nodes::admins;
 use super::poll::get;
@@ -20,12 +23,13 @@ use serde_json::Value;
 /// The most addresses that one search asks: more than any two memberships have.
 const ASKED_MAX: usize = 2 * NODES_MAX;
 
-/// The certificates that these nodes show, and the members that they lead to.
+/// Fetches epoch certificates from `nodes`, and from the members that the certificates name. Returns the
+/// verified chain.
 pub async fn chain(config: &Resolved, nodes: &[String]) -> CertificateChain {
     chain_without(config, nodes, &[]).await
 }
 
-/// The same without asking the addresses in `skipped`.
+/// Like `chain`, but does not ask the addresses in `skipped`.
 pub(super) async fn chain_without(
     config: &Resolved,
     nodes: &[String],
@@ -52,21 +56,22 @@ pub(super) async fn chain_without(
     chain
 }
 
-/// Group 1's current membership, as the operator has verified it.
+/// Group 1's current membership, as verified by the operator's command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct VerifiedMembership {
-    /// Who is in the group.
     pub membership: Membership,
-    /// How that came about; where nobody can show it, the last one alone, unsigned.
+    /// The chain of epoch certificates that leads to `membership`. If no node can supply the chain, this
+    /// holds only the last certificate, unsigned.
     pub certificates: Vec<EpochCertificate>,
-    /// Who answers.
+    /// The nodes that have answered.
     pub answering: NodeSet,
-    /// Whether more than f are in this epoch, and at most f have ordered another.
+    /// Whether more than f nodes have reached this epoch, and at most f have ordered the change to the next
+    /// one.
     pub is_settled: bool,
 }
 
 impl VerifiedMembership {
-    /// Asks admin endpoints, each of another node.
+    /// Asks the admin endpoints for the membership. Each address must belong to a different node.
     pub async fn ask(
         addresses: &[String],
         config: &Resolved,
@@ -75,22 +80,23 @@ impl VerifiedMembership {
         let mut answers = Answers::default();
         let replies =
             env::join_all(addresses.iter().map(|address| get(address, "/members", HTTP_TIMEOUT))).await;
-        // A dead host would cost a second timeout.
+        // Skip the addresses that failed, because a dead host would cost a second timeout.
         let silent = addresses.iter().zip(&replies).filter(|(_, reply)| reply.is_err());
         let skipped: Vec<String> =
             silent.map(|(address, _)| address.clone()).chain(lost.map(String::from)).collect();
         addresses.iter().zip(replies).for_each(|(address, reply)| answers.add(address, reply, config));
-        // Asked later, so that whoever told an epoch shows how it began.
+        // Fetch the certificates after the epochs, so that a node that has reported an epoch can also supply
+        // its certificate.
         answers.evaluate(&chain_without(config, addresses, &skipped).await)
     }
 }
 
-/// What nodes tell of where the group stands.
+/// The nodes' answers to `GET /members`.
 #[derive(Default)]
 struct Answers {
-    /// Who an address says that it is, and in which epoch.
+    /// For each valid answer, the node id that it claims, and its epoch as an unsigned certificate.
     found: Vec<(NodeId, EpochCertificate)>,
-    /// The epoch of each node that has ordered the next one.
+    /// The current epoch of each node that has ordered the change to the next epoch.
     ending: Vec<u64>,
     failed: Vec<String>,
     silent: usize,
@@ -131,8 +137,9 @@ impl Answers {
         let is_settled = is_reported(membership.epoch) && ending <= membership.faulty.into();
         Ok(VerifiedMembership { membership, certificates, answering, is_settled })
     }
-    /// What most tell, to the letter, of an epoch after the known one, and more than may lie. Who has the state from others may not know
-    /// what the epoch began with, and has no voice.
+    /// Returns the epoch after `known` that the most nodes report identically, if more than f do. A node that
+    /// got its state by state transfer may not know the digest at which the epoch began, and its report does
+    /// not count.
     fn agreed(&self, known: &Membership) -> Option<&EpochCertificate> {
         let votes =
             |wanted: &EpochCertificate| self.found.iter().filter(|(_, reported)| reported == wanted).count();
@@ -165,7 +172,8 @@ impl Answers {
     }
 }
 
-/// What a node answered, if it is one of this cluster's: who it is, and how its epoch began, unsigned.
+/// Parses a node's answer into its id and an unsigned certificate of its epoch. Fails if the node belongs to
+/// another cluster.
 fn read(answer: &Value, config: &Resolved) -> Result<(NodeId, EpochCertificate), String> {
     let (number, text) = (|name: &str| answer[name].as_u64(), |name: &str| answer[name].as_str());
     if text("cluster") != Some(&config.cluster.id.to_string()) {
@@ -210,15 +218,19 @@ mod tests {
     }
 
     #[test]
-    fn a_later_epoch_that_nobody_can_show_is_what_more_nodes_tell_than_may_lie() {
+    fn a_later_epoch_without_certificates_is_accepted_if_more_than_f_nodes_report_it() {
         let (first, now) = (certificate(0, &[1, 2, 3, 4], 1), certificate(70, &[1, 2, 3, 5], 1));
-        // A liar that claims that nobody lies is still one voice, where one is known to lie.
+        // A Byzantine node that claims f = 0 is still only one report, and the known membership has f = 1.
         let forged = certificate(99, &[1, 2, 3, 9], 0);
-        let stands = evaluate(&[(1, &first), (2, &first), (4, &forged)]).expect("it is known");
-        assert_eq!((stands.membership.epoch, stands.certificates.len(), stands.is_settled), (0, 0, true));
-        assert_eq!(stands.answering, [1, 2, 4].map(NodeId).into_iter().collect());
-        let stands = evaluate(&[(4, &forged), (1, &now), (2, &now), (3, &first)]).expect("two say the same");
-        assert_eq!((&stands.membership, &stands.certificates[..]), (&now.membership, &[now.clone()][..]));
+        let verified = evaluate(&[(1, &first), (2, &first), (4, &forged)]).expect("it is known");
+        assert_eq!(
+            (verified.membership.epoch, verified.certificates.len(), verified.is_settled),
+            (0, 0, true)
+        );
+        assert_eq!(verified.answering, [1, 2, 4].map(NodeId).into_iter().collect());
+        let verified =
+            evaluate(&[(4, &forged), (1, &now), (2, &now), (3, &first)]).expect("two say the same");
+        assert_eq!((&verified.membership, &verified.certificates[..]), (&now.membership, &[now.clone()][..]));
         let unknowing = EpochCertificate { vote: Vote { digest: NULL, ..now.vote }, ..now.clone() };
         for too_few in
             [&[(1, &first)][..], &[(1, &now), (4, &forged), (3, &first)], &[(1, &now), (2, &unknowing)]]

@@ -1,5 +1,9 @@
-//! The stages in which the classes follow a [`Move`]. Each follows from the committed catalog alone. The planner plays them through, and
-//! the executor carries them out.
+//! Decides the next stage of a [`Move`], which changes the nodes that host the classes (key prefixes with
+//! their own consensus groups).
+//!
+//! Each stage follows from the committed catalog alone. The planner simulates the stages, and the executor
+//! carries them out. A class's target is the set of members that it is moving to. An era is the span of a
+//! group's log that runs under one protocol.
 
 use super::{ClassChange, Failure, Kind};
 use quorate_catalog::moves::{Move, MoveError};
@@ -10,9 +14,9 @@ use quorate_core::crypto::VerifyingKey;
 use quorate_core::wire::members::{MemberId, MemberRole, Membership};
 use quorate_replica::identity::members::plan;
 
-/// What the classes do next. A class is named by its first group.
+/// The next stage of a move. A class is identified by its first group.
 pub enum Stage {
-    /// Deal and publish this version.
+    /// Add threshold keys to this catalog version, and publish it.
     Begin(Box<Catalog>),
     /// Bring these classes to their targets, and publish [`end_moves`].
     Reach(Vec<GroupId>),
@@ -23,16 +27,17 @@ pub enum Stage {
 /// The part of a change that concerns the groups other than group 1.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Moves {
-    /// `None` finishes whatever has begun.
+    /// The move to make. With `None`, only the moves and switches that have begun are finished.
     pub(super) request: Option<Move>,
-    /// The recorded operation that it belongs to.
+    /// The operation in the catalog to which these moves belong.
     pub(super) operation: Option<NodeChange>,
-    /// `nodes_changed` must get above this version even if no class moves. That stops a concurrent creation with the old nodes.
+    /// The catalog's `nodes_changed` must rise above this version even if no class moves. That makes a
+    /// concurrent creation of a class on the old nodes fail.
     pub(super) fence: Option<u64>,
 }
 
 impl Moves {
-    /// `None` once nothing is left.
+    /// Returns the next stage, or `None` once nothing is left to do.
     pub(super) fn next(&self, catalog: &Catalog) -> Result<Option<Stage>, Failure> {
         let Some(request) = &self.request else {
             let moving = reach(catalog.moving().map(|(class, _)| class.first_group).collect());
@@ -55,7 +60,8 @@ impl Moves {
                 }),
             other => other?,
         };
-        // In one version, so that a cancellation either comes first or is refused.
+        // Mark the operation as final in the same version that begins the move, so that a cancellation either
+        // comes first or is refused.
         if let (Some(Stage::Begin(next)), Some(at)) = (&mut stage, place) {
             next.sections_mut().operations[at].is_final = true;
         }
@@ -128,7 +134,8 @@ pub(super) fn withdrawn(change: &NodeChange) -> Failure {
 /// in group 1.
 pub(super) fn between(nodes: &Membership, from: Option<MemberId>, to: Option<MemberId>) -> Move {
     let joiner = nodes.members.iter().find(|member| to.is_some_and(|id| id.position() == member.id));
-    // A node of a crash-tolerant cluster need not list its signing key. Its classes have it then.
+    // In a crash-tolerant cluster, the membership need not list a node's signing key. The node's classes list
+    // it instead.
     let key = joiner.map(|member| (member.id, member.signing_key));
     Move {
         from,

@@ -1,4 +1,5 @@
-//! [`Control`]: the entry point. It observes, plans, and hands the plan to the executor.
+//! [`Control`] is the entry point for changing a cluster. It observes the nodes, plans the change, and gives
+//! the plan to the executor.
 
 use super::catalog::Driver;
 use super::editor::{Editor, Group, View};
@@ -28,7 +29,8 @@ use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Links take a moment after a start or a rotation, so a lack of nodes is a refusal only when it has lasted this long.
+/// A plan is refused for a lack of nodes only when that has lasted this long, because peer connections take a
+/// moment after a start or a key rotation.
 const REFUSAL_AFTER: Duration = Duration::from_secs(2);
 /// How often a change is planned again because another command has changed the catalog.
 const PLANS_MAX: usize = 8;
@@ -41,7 +43,7 @@ pub type Admitted<'a> = &'a dyn Fn(&[EpochCertificate], Option<&Catalog>) -> Res
 pub struct Control<'a> {
     /// The configuration of any node. Only a switch and a drain work without one.
     pub config: Option<&'a Resolved>,
-    /// Admin endpoints, each of another node. If there are none, they are found from `config`.
+    /// Admin endpoints, each of a different node. If there are none, they are found from `config`.
     pub endpoints: &'a [String],
     /// The admin token.
     pub token: Token,
@@ -49,21 +51,21 @@ pub struct Control<'a> {
     pub signer: Signer<'a>,
     /// How long to wait without progress.
     pub wait: Duration,
-    /// Receives the progress.
+    /// Receives the progress lines.
     pub progress: Progress,
     /// The admin address of a node that is never asked, and counts as down.
     pub lost: Option<String>,
-    /// Called when the request's new node is a member.
+    /// Called once the request's new node has become a member.
     pub admitted: Option<Admitted<'a>>,
 }
 
 impl<'a> Control<'a> {
-    /// Access without the operator's key, and without reports of progress.
+    /// Creates a `Control` without the operator's key, and without progress reports.
     pub fn new(config: &'a Resolved, token: Token, wait: Duration) -> Control<'a> {
         Control { config: Some(config), ..Control::at(&[], token, wait) }
     }
 
-    /// The same without a configuration.
+    /// Like `new`, but with admin endpoints instead of a configuration.
     pub fn at(endpoints: &'a [String], token: Token, wait: Duration) -> Control<'a> {
         Control {
             config: None,
@@ -94,7 +96,7 @@ impl<'a> Control<'a> {
         for _ in 0..PLANS_MAX {
             let (mut observed, view, mut plan) = match self.plan(&remote, request, options).await {
                 Err(why) if !options.dry_run => {
-                    return Err(self.equip_joiner(&remote, request, why).await.into());
+                    return Err(self.hand_out_charter_if_joined(&remote, request, why).await.into());
                 }
                 planned => planned?,
             };
@@ -132,9 +134,15 @@ impl<'a> Control<'a> {
         Err(contended().into())
     }
 
-    /// Hands out the charter of a node that an interrupted command has added. It votes already, so the quorum that a plan needs may
-    /// depend on its start.
-    async fn equip_joiner(&self, remote: &Remote<'_>, request: &Request, why: Failure) -> Failure {
+    /// After planning has failed, passes on the contents of the charter file for a node that an interrupted
+    /// command has already added. That node is a voter, so the quorum that the plan needs may depend on
+    /// starting it.
+    async fn hand_out_charter_if_joined(
+        &self,
+        remote: &Remote<'_>,
+        request: &Request,
+        why: Failure,
+    ) -> Failure {
         let Some((new, admitted)) = request.joiner().zip(self.admitted) else { return why };
         if remote.rules.protocol.has_learners() {
             return why;
@@ -178,7 +186,7 @@ impl<'a> Control<'a> {
         Ok(Remote::connect(self).await?.membership())
     }
 
-    /// The operator, if its key is the one in force.
+    /// Loads the operator, and checks that its key is the cluster's current operator key.
     pub async fn operator(&self) -> Result<Arc<dyn Operator>, Failure> {
         self.operator_of(&Remote::connect(self).await?)
     }
@@ -207,7 +215,7 @@ impl<'a> Control<'a> {
         Ok(Arc::new(Rotating { old, new: new.clone() }))
     }
 
-    /// Publishes the versions of a change that starts from `survey`.
+    /// Returns a driver that publishes the catalog versions of a change that starts from `survey`.
     pub async fn catalog_driver(&self, survey: &Survey) -> Result<Driver, Failure> {
         let mut driver = Driver::new(survey, self.token.clone(), None, self.wait, self.progress);
         if survey.is_signed {
@@ -218,7 +226,8 @@ impl<'a> Control<'a> {
         Ok(driver)
     }
 
-    /// Signs the present members. Nodes follow only signed ones from the first signed version of the catalog on.
+    /// Has the operator sign the current membership. From the first signed version of the catalog on, nodes
+    /// accept only signed memberships.
     pub(super) async fn countersign(&self, operator: &dyn Operator) -> Result<(), Failure> {
         if self.config.is_none() {
             for address in self.endpoints {
@@ -254,7 +263,7 @@ impl<'a> Control<'a> {
             .ok_or_else(|| Failure::usage("this change needs a node's configuration; pass --config FILE"))
     }
 
-    /// The endpoints, or else those of the members.
+    /// Returns the given endpoints, or the members' admin addresses if none were given.
     pub(crate) async fn addresses(&self) -> Result<Vec<String>, Failure> {
         match self.endpoints {
             [] => Ok(self.askable(admins(&self.members().await?))),

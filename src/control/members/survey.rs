@@ -1,4 +1,5 @@
-//! [`Survey`]: the catalog and the cluster that a change starts from, as enough nodes report them.
+//! [`Survey`] reads the catalog and the cluster's settings before a change. If the change is signed, more
+//! than f nodes must report the same values.
 
 use super::poll::{Answers, get, poll};
 use super::{Failure, Kind};
@@ -14,7 +15,7 @@ use quorate_runtime::http::client::ClientError;
 use serde_json::Value;
 use std::time::Duration;
 
-/// Once enough nodes agree, the others get this long.
+/// How long to wait for the remaining nodes once enough nodes agree.
 const GRACE: Duration = Duration::from_secs(2);
 /// The smallest cluster that tolerates a Byzantine node.
 const BYZANTINE_NODES_MIN: usize = 4;
@@ -28,17 +29,17 @@ pub struct Target<'a> {
     pub config: Option<&'a Resolved>,
 }
 
-/// What enough nodes report.
+/// The state of the cluster on which enough nodes agree.
 pub struct Survey {
     /// The committed catalog.
     pub catalog: Catalog,
-    /// What a new class takes from the cluster.
+    /// The cluster's nodes, keys and settings from which a new class is built.
     pub cluster: Cluster,
     /// The members of group 1.
     pub nodes: Nodes,
     /// Whether the versions of this change must be signed.
     pub is_signed: bool,
-    /// The number of equal answers that include a correct node's.
+    /// The number of equal answers that are needed for one of them to come from a correct node.
     pub needed: usize,
     /// The admin addresses, with those that answered first.
     pub addresses: Vec<String>,
@@ -98,7 +99,7 @@ impl Survey {
             );
             return Err(Failure::new(Kind::Usage, message));
         }
-        // The value at this rank is at most a correct node's.
+        // Take the `needed`-th highest value, which is no higher than some correct node's.
         let ranked = |field: &str| {
             let mut numbers: Vec<u64> =
                 answers.values.iter().filter_map(|(_, value)| value[field].as_u64()).collect();
@@ -106,7 +107,7 @@ impl Survey {
             numbers.iter().rev().nth(needed - 1).copied()
         };
         let nodes: NodeSet = listed(agreed).filter_map(|node| id_in(&node["id"])).collect();
-        // A witness has no state, so its refusal is its answer.
+        // A witness has no state and always refuses, so a refusal counts as its answer.
         let has_refusal =
             answers.errors.iter().any(|(_, error)| matches!(error, ClientError::Refused { .. }));
         let witness = id_in(&agreed["witnesses"][0]).filter(|_| has_refusal);
@@ -134,7 +135,7 @@ impl Survey {
         if is_signed && !catalog.needs_signature(&catalog) {
             check_operators(answers)?;
         }
-        // Failing here leaves no half-created class behind. A node that is merely slow gets its chance later.
+        // Failing here leaves no half-created class behind. A node that is merely slow is asked again later.
         if adds_byzantine && !catalog.has_byzantine_group() && !answers.errors.is_empty() {
             require_all(with_data, target.addresses, answers)?;
         }
@@ -158,7 +159,8 @@ fn default_quota(answers: &Answers, needed: usize) -> Option<u64> {
     quotas().filter(is_agreed).max().or(quotas().max())
 }
 
-/// The number of nodes that must agree, and whether the change is signed. A faulty node can only make both stricter.
+/// Returns the number of nodes that must agree, and whether the change is signed. A faulty node can only make
+/// these requirements stricter.
 fn needed(
     target: &Target<'_>,
     size: Option<usize>,
@@ -195,7 +197,8 @@ pub(super) fn require_all(nodes: NodeSet, addresses: &[String], answers: &Answer
     Err(Failure::new(Kind::Unhealthy, message))
 }
 
-/// A node that lacks the operator's key would reject the first signed version and every later one.
+/// Fails unless all nodes report the same operator key. A node that lacks the key would reject the first
+/// signed version and every later one.
 fn check_operators(answers: &Answers) -> Result<(), Failure> {
     let operator = |value: &Value| value["operator"].as_str().unwrap_or("none").to_string();
     let (first, expected) = (&answers.values[0].0, operator(&answers.values[0].1));

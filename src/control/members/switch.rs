@@ -1,7 +1,8 @@
-//! Switches a class to another protocol, for `quorate ctl groups set-protocol`.
+//! Switches a class to another protocol, for `quorate ctl groups set-protocol`. A switch starts a new era,
+//! the span of each group's log that runs under one protocol.
 //!
-//! The first version of the catalog is all that the nodes need. The command then only waits for them and records the end, so writes
-//! resume also if it is interrupted.
+//! The nodes need only the catalog version that begins the switch. The command then just waits for them and
+//! records the end, so writes resume even if the command is interrupted.
 
 use super::catalog::Driver;
 use super::dealer::{deal_catalog, deal_with};
@@ -19,12 +20,13 @@ use quorate_replica::sync::env;
 use std::time::Duration;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
-/// A switch needs at most five versions. The rest is for versions that it loses to other changes.
+/// The limit on attempts to publish a version. A switch needs at most five; the rest allows for other
+/// commands that publish first.
 const VERSIONS_MAX: usize = 32;
 
 /// The result of a switch.
 pub(crate) struct Switched {
-    /// The catalog in which it has ended.
+    /// The catalog in which the switch has ended.
     pub catalog: Catalog,
     /// The protocol before; `None` if there was nothing to do.
     pub from: Option<ProtocolKind>,
@@ -52,7 +54,8 @@ impl Control<'_> {
         if options.dry_run {
             return Ok(Outcome { plan, catalog: Some(survey.catalog), ..Outcome::default() });
         }
-        // A failure of the countersignature may leave a new epoch, but the same members.
+        // If signing the membership fails here, the cluster may be left in a new epoch, but with the same
+        // members.
         let driver = self.catalog_driver(&survey).await?;
         let Switched { catalog, from } =
             set_protocol(&driver, &survey, name, to).await.map_err(Stopped::midway)?;
@@ -72,7 +75,8 @@ impl Control<'_> {
     }
 }
 
-/// Plays the switch through, after the end of an interrupted one. The members in `up` answer.
+/// Simulates the switch and returns its plan, which first completes any interrupted switch. `up` holds the
+/// members that answer.
 fn plan(survey: &Survey, class: &Class, to: ProtocolKind, up: NodeSet) -> Result<Plan, Failure> {
     super::settings::check_not_rotating(&survey.catalog)?;
     super::resize::check_not_resizing(&survey.catalog)?;
@@ -80,7 +84,7 @@ fn plan(survey: &Survey, class: &Class, to: ProtocolKind, up: NodeSet) -> Result
     for (class, previous) in
         survey.catalog.sets_of(class).iter().filter_map(|set| Some((set, set.era.previous.as_ref()?)))
     {
-        // An era that belongs to a move ends with that move.
+        // If a move has started the new era, only that move may end the switch.
         if catalog.placement(class).target.is_some() {
             return Err(SwitchError::Moving(name.clone()).into());
         }
@@ -94,7 +98,8 @@ fn plan(survey: &Survey, class: &Class, to: ProtocolKind, up: NodeSet) -> Result
             return Err(Failure::new(Kind::Unhealthy, why));
         }
         steps.push(Step::Switch(name.clone(), class.protocol, to));
-        // These keys only show that a dealing is possible and fits.
+        // Deal throwaway threshold keys, only to check that dealing is possible and that the keys fit into
+        // the catalog.
         catalog = deal_with(next, |recipients| Dealing::deal(recipients, &[0; 32]))?;
     }
     let nodes = Membership {

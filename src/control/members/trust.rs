@@ -1,7 +1,8 @@
-//! [`Trust`]: a change of the policy of a zero-trust cluster. Each publishes a version even if nothing differs, so repeating an
-//! interrupted change completes it.
+//! Changes the policy of a zero-trust cluster ([`Trust`]). Every change publishes a new catalog version even
+//! if nothing differs, so repeating an interrupted change completes it.
 //!
-//! Users change in three steps: the catalog allows the new table beside the old one, group 1 stores it, and the catalog revokes the old one.
+//! Users change in three steps: the catalog allows the new user table beside the old one, group 1 stores the
+//! new table, and the catalog revokes the old one.
 
 use super::catalog::Driver;
 use super::{Failure, Kind, contended, with_retries};
@@ -20,7 +21,7 @@ use std::fmt;
 
 const USERS_PATH: &str = "/catalog/users";
 
-/// What the operator signs.
+/// A policy change, which the operator signs.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Trust {
     /// Turns zero trust on with this key of the operator's token, or replaces that key.
@@ -41,7 +42,7 @@ pub enum Trust {
 }
 
 impl Trust {
-    /// The change that `ACL` with these words would make.
+    /// Returns the change that the `ACL` command would make with these arguments.
     pub fn users(argv: &[&[u8]], configured: Option<PasswordHash>, resets: bool) -> Result<Trust, Failure> {
         let argv = match argv {
             [] if resets => vec![DELETE_USERS.to_vec()],
@@ -72,7 +73,7 @@ impl Trust {
         }
     }
 
-    /// The policy after the change, apart from what it takes from group 1.
+    /// Returns the policy after the change, without the parts that `next_users` reads from group 1.
     pub(super) fn apply(&self, catalog: &Catalog) -> Result<Policy, Failure> {
         let mut policy = match (catalog.policy(), self) {
             (Some(policy), _) => policy.clone(),
@@ -103,7 +104,7 @@ impl Trust {
             Trust::Users { argv, resets } => {
                 Some(next_users(driver, catalog, &mut policy, argv, *resets).await?)
             }
-            // Deleting no user adds the salt.
+            // A deletion that names no user changes no user, but adds the salt to the table.
             Trust::Enable(_) => {
                 Some(next_users(driver, catalog, &mut policy, &[DELETE_USERS.into()], false).await?)
             }
@@ -133,7 +134,8 @@ fn invalid(why: impl fmt::Display) -> Failure {
     Failure::usage(why.to_string().trim_start_matches("ERR "))
 }
 
-/// Computes the new table, and puts both digests into `policy`. The first policy also takes over the healing mode.
+/// Computes the new user table, and puts the digests of the old and the new table into `policy`. The
+/// cluster's first policy also adopts the current healing mode.
 async fn next_users(
     driver: &Driver,
     catalog: &Catalog,

@@ -1,8 +1,10 @@
-//! Takes queued writes to the groups that own their keys.
+//! Submits queued writes to the groups that own their keys.
 //!
-//! A write names the group for which it was queued, its *origin*. If a resize has replaced that group, the write *follows* its keys. The new
-//! groups have the origin's record of the queue, so they recognise a write that has run. If the keys now lie in several partitions, one of
-//! them *claims* the write, and a transaction runs it under a `ONCE` whose name follows from that claim.
+//! Each write names the group for which it was queued, its *origin*. If a resize has replaced that group, the
+//! write goes to the groups that own its keys now. The new groups have a copy of the origin's record of
+//! executed writes, so they recognise a duplicate. If the keys are now in several partitions, one partition
+//! *claims* the write. A transaction then runs the write inside a `ONCE` command, whose id is derived from
+//! that claim.
 
 use super::queue::encode;
 use quorate_catalog::{Class, Router};
@@ -24,7 +26,7 @@ use quorate_store::commands::system::deferred::{DROPPED, claimed_at};
 const SPLIT: &str =
     "CROSSSLOT a resize has put the keys of this write into several partitions; it was not executed";
 
-/// The oldest pending writes of one origin, with their sequences. There is at least one.
+/// The oldest pending writes of one origin, with their sequence numbers. Never empty.
 pub(super) struct Batch {
     pub queue: u64,
     pub writes: Vec<(u64, Write)>,
@@ -65,7 +67,9 @@ pub(super) async fn probe(access: &GroupAccess, group: GroupId) -> bool {
     call(access, group, batch::encode(Op::Dbsize, &[]), false).await.is_some()
 }
 
-/// Brings this node's users and catalog up to date. Without group 1 the writes go on, unless the node has not known the users since its start.
+/// Brings this node's users and catalog up to date, and returns whether writes may be submitted. They may be
+/// even if group 1 is unreachable, provided that the node has confirmed the users at least once since it
+/// started.
 pub(super) async fn confirm_users(access: &GroupAccess) -> bool {
     let users = access.directory.routes().latest().front_ends.users().clone();
     if probe(access, GROUP_ONE).await {
@@ -79,7 +83,7 @@ impl Batch {
         self.writes[0].1.group
     }
 
-    /// Encodes some of its writes for `group`.
+    /// Encodes some of the batch's writes for `group`.
     fn encode<'a>(
         &self,
         access: &GroupAccess,
@@ -118,7 +122,8 @@ pub(super) async fn submit(access: &GroupAccess, batch: &Batch) -> Vec<Outcome> 
 async fn follow(access: &GroupAccess, batch: &Batch) -> Vec<Outcome> {
     let routes = access.directory.routes().latest();
     let class = class_of(&routes.router, &batch.writes[0].1);
-    // No other group can have the origin's records. One that has none of them says so itself.
+    // In these cases the class cannot have the origin's records, so the writes fail here. Any other group
+    // that lacks the records reports that itself.
     if class.level < level::ATOMICITY
         || class.first_group < batch.origin()
         || class.protocol.capabilities().is_eventual()
@@ -148,7 +153,7 @@ async fn follow(access: &GroupAccess, batch: &Batch) -> Vec<Outcome> {
     owners.iter().map_while(|group| results.get_mut(group)?.next()).collect()
 }
 
-/// Runs the first write of the batch.
+/// Runs the first write of the batch, whose keys are now in several partitions.
 async fn run_across_partitions(access: &GroupAccess, batch: &Batch, class: &Class) -> Option<Outcome> {
     let (routes, (sequence, write)) = (access.directory.routes().latest(), &batch.writes[0]);
     let home = routes.router.group_of(keys(write).first().copied().unwrap_or_default());

@@ -1,8 +1,9 @@
-//! Decides whether a member takes the writes of a node that has left the cluster.
+//! Decides whether a member accepts the writes that a removed node hands over.
 //!
-//! The membership forgets such a node, so each node records the last one at each position in the file `former-nodes`: its signing key, and
-//! whether there was proof that it is Byzantine. The admin token is enough for a handover, except in a zero-trust cluster. There an expelled
-//! node has that token too, so the request must bear the signature of a recorded node. A node that joins later copies the others' records.
+//! The membership forgets removed nodes, so each node records the last removed node of each position in the
+//! file `former-nodes`: its signing key, and whether it was proven Byzantine. The admin token is enough to
+//! authorise a handover, except in a zero-trust cluster. There an expelled node has that token too, so the
+//! request must be signed by a recorded node. A node that joins later copies the records of the other nodes.
 
 use crate::members::nodes::{admins, ask_all};
 use quorate_core::base::hex::{from_hex, to_hex};
@@ -23,8 +24,8 @@ use std::time::Duration;
 
 const FILE_NAME: &str = "former-nodes";
 const PERIOD: Duration = Duration::from_secs(1);
-/// The status of a refusal that no repetition changes.
-pub(super) const NEVER: u16 = 410;
+/// The HTTP status of a permanent refusal, which no retry can change.
+pub(super) const REFUSED_PERMANENTLY: u16 = 410;
 
 #[derive(Serialize, Deserialize, Clone, PartialEq, Debug)]
 struct FormerNode {
@@ -33,7 +34,7 @@ struct FormerNode {
     is_byzantine: bool,
 }
 
-/// A missing or damaged file lists nobody.
+/// Reads the file. A missing or damaged file counts as empty.
 async fn read(directory: &Directory) -> Vec<FormerNode> {
     let path = directory.config().node.dir.join(FILE_NAME);
     let bytes = env::unblock(move || fs::read(&path)).await.unwrap_or_default();
@@ -66,7 +67,8 @@ pub async fn show(context: &Context) -> Response {
     Response::json(200, &json!({"cluster": cluster, "former_nodes": read(directory).await}))
 }
 
-/// The records that more members have than may be Byzantine. `None` unless a majority answers.
+/// Fetches the other members' records, and returns those that more than f members report. `None` unless a
+/// majority answers.
 async fn inherited(directory: &Directory, membership: &Membership) -> Option<Vec<FormerNode>> {
     let answers = ask_all(&Vec::from_iter(admins(membership)), "/members/former", directory.config()).await;
     let list = |(_, answer): &(String, Value)| Vec::<FormerNode>::deserialize(&answer["former_nodes"]).ok();
@@ -111,17 +113,18 @@ fn signed_text(directory: &Directory, path: &str, body: &[u8]) -> Vec<u8> {
         .concat()
 }
 
-/// The key of this node that its last membership lists.
+/// Returns this node's signing key, as listed in the last membership that it knows.
 pub(super) async fn own_key(directory: &Directory) -> Option<SigningKey> {
     let config = directory.config().clone();
     let (position, current) = (config.node.id, directory.membership().latest());
     let Secrets { own, next } = env::unblock(move || Secrets::read(&config).ok()).await?;
     let listed = current.membership.signing_keys().find(|(node, _)| *node == position).map(|(_, key)| key);
-    // Its own log may have removed it. The next key is in force unless a rotation was interrupted.
+    // The membership may no longer list this node. Then the next key is the one in force, unless a rotation
+    // was interrupted.
     Some(next.filter(|next| listed.is_none_or(|key| key == next.signing().public())).unwrap_or(own).signing())
 }
 
-/// The path with the query by which this node identifies itself.
+/// Appends this node's id and its signature of the request to `path`, as a query.
 pub(super) fn signed_path(
     directory: &Directory,
     key: Option<&SigningKey>,
@@ -132,7 +135,7 @@ pub(super) fn signed_path(
     format!("{path}?id={}&signature={}", directory.config().member_id(), signature.unwrap_or_default())
 }
 
-/// Checks the sender of a handover, and returns its id. A node of release 0.3.0 names none.
+/// Checks the sender of a handover, and returns its id. A node of release 0.3.0 sends no id.
 pub(super) async fn admit(
     context: &Context,
     directory: &Directory,
@@ -142,7 +145,7 @@ pub(super) async fn admit(
     let all = read(directory).await;
     let known = all.iter().find(|node| Some(node.id) == id.map(MemberId::get));
     if let Some(FormerNode { id, is_byzantine: true, .. }) = known {
-        return Err(Response::text(NEVER, format!("node {id} was expelled as Byzantine\n")));
+        return Err(Response::text(REFUSED_PERMANENTLY, format!("node {id} was expelled as Byzantine\n")));
     }
     let is_signed = || {
         let key = VerifyingKey::parse(&known?.signing_key).ok()?;

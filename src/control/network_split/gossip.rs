@@ -1,10 +1,12 @@
-//! [`Gossip`]: the heartbeats from which a node learns who reaches whom. It does no I/O.
+//! [`Gossip`] learns from heartbeats which nodes reach each other. It does no I/O.
 //!
-//! A heartbeat goes over each link and carries the sender's *row*: whom it reaches. While a link is missing anywhere, it also carries
-//! the rows of the others, so a node learns through third nodes whether a silent peer runs.
+//! A heartbeat goes over each link and carries the sender's *row*, which lists the nodes that the sender
+//! reaches. While a link is missing anywhere, it also carries the rows of the other nodes, so a node learns
+//! through third nodes whether a silent peer runs.
 //!
-//! A connection fails in both directions when packets are lost in one. So a node sends its row as a datagram to each member without a
-//! link. The key of its MAC comes from the sender's earlier heartbeats.
+//! A connection fails in both directions even if packets are lost in only one. So a node also sends its row
+//! as a datagram to each member to which it has no link. The receiver knows the key of the datagram's MAC
+//! from the sender's earlier heartbeats.
 //!
 //! The [`Report`] for Sentinel clients is shorter than a row, so earlier releases skip it.
 //!
@@ -24,7 +26,7 @@ pub(super) const SILENCE_MAX: Duration = Duration::from_secs(2);
 const ROW_BYTES: usize = 33;
 pub(super) const DATAGRAM_BYTES: usize = ROW_BYTES + 1 + blake3::OUT_LEN;
 
-/// What one member says of its links.
+/// One member's report of its links.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Row {
     pub node: NodeId,
@@ -58,12 +60,13 @@ struct Peer {
     /// When its last heartbeat arrived, or its link came up. `None` while the link is down.
     beat: Option<Instant>,
     key: Option<[u8; 32]>,
-    /// The arrival and the stamp of its last datagram.
+    /// The arrival time and the row version of the peer's last datagram.
     datagram: Option<(Instant, (u64, u64))>,
-    /// A heartbeat has arrived since that datagram, which therefore says nothing about a link that ends now.
+    /// Whether a heartbeat has arrived since that datagram. If the link fails now, the datagram is too old to
+    /// show that the peer still runs.
     is_datagram_outdated: bool,
     row: Option<(Instant, Row)>,
-    /// From its last heartbeat on the present link.
+    /// The report in the peer's last heartbeat on the current link.
     report: Option<Report>,
 }
 
@@ -97,7 +100,8 @@ impl Gossip {
         Gossip { own, key, members: NodeSet(0), peers: SortedMap::new() }
     }
 
-    /// Takes the members, and those whose connection is up. Unless `expects_heartbeats`, such a connection counts as working.
+    /// Updates the set of members, and the set of those whose connection is up. Unless `expects_heartbeats`,
+    /// an open connection counts as a working link.
     pub fn follow(&mut self, now: Instant, members: NodeSet, connected: NodeSet) {
         self.members = members;
         self.peers.retain(|node, _| members.contains(*node));
@@ -108,7 +112,8 @@ impl Gossip {
         }
     }
 
-    /// This node has stood still, which says nothing about its links.
+    /// Restarts the heartbeat timers of the working links after this node was paused. Silence during its own
+    /// pause says nothing about its links.
     pub fn excuse_silence(&mut self, now: Instant) {
         for (_, peer) in self.peers.iter_mut().filter(|(node, _)| self.own.linked.contains(**node)) {
             peer.beat = Some(now);
@@ -129,7 +134,8 @@ impl Gossip {
         sender.report = Report::decode(report);
         for row in rows.iter().map(Row::decode) {
             let Some(peer) = self.peers.get_mut(&row.node) else { continue };
-            // A relayed row can be old or forged, so it never replaces what its own node says.
+            // A relayed row can be old or forged, so it never replaces a row that came directly from its
+            // node.
             let is_news = |(at, held): (Instant, Row)| {
                 held.version < row.version || !is_recent(at, now) && held.version != row.version
             };
@@ -154,7 +160,7 @@ impl Gossip {
         }
     }
 
-    /// Updates the own row, and returns it before the recent rows of the others.
+    /// Updates this node's row, and returns it followed by the recent rows of the other nodes.
     pub fn rows(&mut self, now: Instant) -> Vec<Row> {
         let those = |is: fn(&Peer, Instant) -> bool| -> NodeSet {
             self.peers.iter().filter(|(_, peer)| is(peer, now)).map(|(node, _)| *node).collect()
@@ -168,7 +174,7 @@ impl Gossip {
         self.peers.iter().filter_map(|(node, peer)| Some((*node, peer.report?))).collect()
     }
 
-    /// The heartbeat for what `rows` has returned, without its report.
+    /// Encodes a heartbeat, without the report, from the result of `rows`.
     pub fn heartbeat(&self, rows: &[Row]) -> Vec<u8> {
         let lacks_link = |row: &Row| self.members.without(row.linked).iter().any(|node| node != row.node);
         let mut bytes = [&[0][..], &self.key].concat();

@@ -1,4 +1,5 @@
-//! A removed node reaches no group. It sends its queued writes to a member's admin endpoint, and the member submits them.
+//! Hands over the queued writes of a removed node. Such a node can reach no group, so it sends the writes to
+//! a member's admin endpoint, and the member submits them.
 //!
 //! ```text
 //! request    queue u64 · (length u32 · a write as the queue's file has it)*
@@ -6,7 +7,7 @@
 //! ```
 
 use super::delivery::{self, Batch};
-use super::former_nodes::{self, NEVER};
+use super::former_nodes::{self, REFUSED_PERMANENTLY};
 use super::queue::{decode_write, write_record};
 use bytes::{Buf, BufMut};
 use quorate_core::base::hex::{from_hex, to_hex};
@@ -75,7 +76,7 @@ impl HandoverClient {
         let path = former_nodes::signed_path(&self.directory, self.key.as_ref(), path, body);
         match env::Client::new(&self.member().admin, WAIT, self.token.clone()).post_body(&path, body).await {
             Ok(reply) => return Some(reply.body),
-            Err(ClientError::Refused { status: NEVER, body, .. }) => {
+            Err(ClientError::Refused { status: REFUSED_PERMANENTLY, body, .. }) => {
                 let what = format!(
                     "the members refuse this node's writes, which stay in its directory: {}",
                     body.trim()
@@ -89,7 +90,7 @@ impl HandoverClient {
         None
     }
 
-    /// A failure is logged only once every member has been tried.
+    /// Switches to the next member. A failure is logged only once every member has been tried.
     pub fn give_up_on_member(&mut self, why: &str) {
         if self.members.len() <= self.failures + 1
             && self.warned_at.is_none_or(|at| WARN_EVERY <= env::since(at))
@@ -135,7 +136,7 @@ fn decode(mut body: &[u8]) -> Option<Batch> {
     })
 }
 
-/// `POST /members/queued-writes`. The rules of the users are those that this node knows.
+/// `POST /members/queued-writes`. The writes are checked against the access rules that this node knows.
 pub async fn submit(context: &Context, request: &Request) -> Result<Response, Response> {
     let refuse = |status, why: &str| Response::text(status, format!("{why}\n"));
     let batch = decode(&request.body).ok_or_else(|| refuse(400, "the body is no list of writes"))?;

@@ -22,7 +22,7 @@ const HEADER_BYTES: usize = MAGIC.len() + 8;
 #[derive(Debug)]
 pub(super) struct AppendError {
     pub error: io::Error,
-    /// A restart may find them.
+    /// Whether the records may be on disk anyway, so that a restart would find them.
     pub may_be_stored: bool,
 }
 
@@ -36,7 +36,7 @@ pub(super) struct Contents {
 
 pub(super) struct Journal {
     path: PathBuf,
-    /// Random, and the same for the life of the file.
+    /// The queue's id. It is random, and never changes while the file exists.
     pub id: u64,
     /// `None` until the file has been rewritten, which comes before the first append and after any failure.
     file: Option<File>,
@@ -57,7 +57,7 @@ fn block(id: u64, records: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
     [&MARK[..], &(body.len() as u32).to_le_bytes(), &checksum(id, &body), &body].concat()
 }
 
-/// The body of the valid block with which `bytes` begin, and what follows it.
+/// If `bytes` begin with a valid block, returns its body and the remaining bytes.
 fn split_block(id: u64, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = bytes.strip_prefix(MARK)?.split_first_chunk()?;
     let (sum, rest) = rest.split_first_chunk::<16>()?;
@@ -120,7 +120,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Returns when the records are durable. It needs a `length`.
+    /// Appends the records, and returns when they are durable. Panics if `length` returns `None`.
     pub fn append(&mut self, records: impl Iterator<Item = Vec<u8>>) -> Result<(), AppendError> {
         let (file, block) = (self.file.take().expect("the file has been rewritten"), block(self.id, records));
         if let Err(error) = file.write_all_at(&block, self.length).and_then(|()| file.sync_all()) {

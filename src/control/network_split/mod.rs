@@ -1,10 +1,13 @@
-//! A node during a partition.
+//! Handles a network split: detects it, and queues writes until their groups are reachable again.
 //!
-//! - `gossip` learns from heartbeats who reaches whom. `monitor` is the thread that sends them, and publishes a `detect::Connectivity`.
+//! - `gossip` learns from heartbeats which nodes reach each other. `monitor` is the thread that sends the
+//!   heartbeats, and publishes a `detect::Connectivity`.
 //! - `removal` finds out whether links are missing because this node was removed.
-//! - `queue` holds the queued writes and their results, `journal` stores them, and `submitter` is the task that submits them.
-//! - `delivery` takes a batch of them to the groups that own their keys now.
-//! - After this node was removed, `handover` takes them to a member, and `replicas` its eventual writes. `former_nodes` admits both there.
+//! - `queue` holds the queued writes and their results, `journal` stores them, and `submitter` is the task
+//!   that submits them.
+//! - `delivery` submits a batch of queued writes to the groups that own their keys now.
+//! - After this node was removed, `handover` sends its queued writes to a member, and `replicas` sends the
+//!   writes of its eventually consistent classes. `former_nodes` authorises both at the member.
 
 mod delivery;
 pub mod former_nodes;
@@ -34,7 +37,7 @@ pub(crate) fn open_queue(config: &Resolved) -> Result<Queue, RunError> {
         .map_err(machine(format!("cannot read the queued writes in {}", path.display()), cure))
 }
 
-/// Opens the queue, and connects it to the front ends. Returns what makes its task.
+/// Opens the queue, and connects it to the front ends. Returns the function that runs the submitter task.
 pub fn connect_queue(
     context: &mut Context,
     events: &EventSink,

@@ -1,5 +1,6 @@
-//! The thread that exchanges heartbeats, and publishes the node's [`Connectivity`] to its status, its front ends and its log.
-//! It also finds outages of groups, follows the masters for Sentinel clients, and renews the lease on the users.
+//! The thread that exchanges heartbeats, and publishes the node's [`Connectivity`] to its status, its front
+//! ends and its log. It also detects outages of groups, tracks the masters for Sentinel clients, and renews
+//! the lease on the node's copy of the users.
 
 use super::gossip::{DATAGRAM_BYTES, Gossip, Row};
 use super::removal;
@@ -23,9 +24,9 @@ use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Heartbeats leave in every second period.
+/// The interval between steps. Heartbeats are sent in every second step.
 const PERIOD: Duration = Duration::from_millis(250);
-/// After a longer period, this node has stood still.
+/// A longer interval between two steps means that this node was paused.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// The most datagrams that are read in a period.
 const DATAGRAMS_MAX: usize = 1024;
@@ -47,9 +48,11 @@ struct Monitor {
     masters: MasterWatch,
     /// The last report that was made for a heartbeat.
     report: discovery::Report,
-    /// The socket, and the way to the thread that sends on it. That thread may wait for a name server.
+    /// The socket, and the channel to the thread that sends on it. Sending has its own thread because it may
+    /// wait for a name server.
     datagrams: Option<(UdpSocket, Sender<Round>)>,
-    /// The description that was logged last, and the present one with its beginning.
+    /// The description of the network that was logged last. `present` is the current description, with the
+    /// time at which it began.
     logged: String,
     present: (String, Instant),
 }
@@ -106,7 +109,7 @@ fn open_socket(address: &str) -> io::Result<(UdpSocket, Sender<Round>)> {
     let (sending, (sender, rounds)) = (socket.try_clone()?, bounded::<Round>(1));
     let run = move || {
         for (address, datagram) in rounds.iter().flatten() {
-            // A datagram that cannot leave is as good as lost.
+            // A datagram that cannot be sent is treated as lost.
             listener::resolve(&address)
                 .unwrap_or_default()
                 .iter()
@@ -140,7 +143,7 @@ impl Monitor {
         removal::follow(&self.directory, membership, &self.events);
         let has_disk_error = facts.disk_error.is_some() && !self.directory.shares_full_disk();
         let report = self.follow_masters(membership, connected, has_disk_error);
-        // Clients may be waiting for what a new report says.
+        // A changed report is sent at once, because clients may be waiting for it.
         let is_news = std::mem::replace(&mut self.report, report) != report;
         if (sends || is_news) && 1 < members.len() {
             let mut heartbeat = self.gossip.heartbeat(&rows);
@@ -194,7 +197,8 @@ impl Monitor {
         let ids = |nodes: NodeSet| nodes.and(members).iter().map(id).collect();
         let observation =
             |row: &Row| Observation { node: id(row.node), linked: ids(row.linked), hears: ids(row.hears) };
-        // The last row of a member that has died lingers, and would make it a side of its own.
+        // Only count the rows of nodes that this node hears, directly or indirectly. The last row of a dead
+        // member lingers, and would make it look like a separate side of a split.
         let mut heard = NodeSet::from_iter([config.node.id]);
         loop {
             let known = rows.iter().filter(|row| heard.contains(row.node));

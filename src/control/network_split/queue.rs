@@ -1,4 +1,5 @@
-//! [`Queue`]: a node's queued writes and their results. Every change is durable before it shows.
+//! [`Queue`] holds a node's queued writes and their results. Every change is durable before it becomes
+//! visible. Each write is identified by a sequence number. The file has these records:
 //!
 //! ```text
 //! next     0 · sequence u64
@@ -23,20 +24,21 @@ use std::path::Path;
 const NEXT: u8 = 0;
 const WRITE: u8 = 1;
 const RESULT: u8 = 2;
-/// What a write or a result counts for, beside its bytes.
+/// The overhead that is charged for each write or result, in addition to its bytes.
 const OVERHEAD_BYTES: usize = 128;
 /// The file is rewritten when it exceeds twice its live contents by this much.
 const SLACK_BYTES: u64 = 1 << 20;
-/// More sequences than one block can hold. A group may have seen those of a block that was damaged later, so they are skipped.
+/// More sequence numbers than one block can use. They are skipped after a damaged block, because a group may
+/// already have seen that block's writes.
 const SKIPPED_AFTER_DAMAGE: u64 = 1 << 20;
 
-/// What the queue knows of a sequence.
+/// The state of the write with a given sequence number.
 pub(super) enum Lookup<'a> {
     Pending,
     Done(&'a Outcome),
     /// Newer results have displaced its result.
     Forgotten,
-    /// It was never issued, or to another user.
+    /// The sequence number was never issued, or was issued to another user.
     Unknown,
 }
 
@@ -49,7 +51,7 @@ pub(crate) struct Queue {
     /// The sequences of `pending` by group. Invariant: each list rises, and none is empty.
     pub by_group: SortedMap<GroupId, VecDeque<u64>>,
     pub pending_bytes: usize,
-    /// With the user of each.
+    /// Each result with the user that wrote.
     results: SortedMap<u64, (Vec<u8>, Outcome)>,
     /// The sequences of `results`, in the order in which they got one.
     finished: VecDeque<u64>,
@@ -89,7 +91,8 @@ pub(super) fn decode_write(mut record: &[u8]) -> Option<(u64, Write)> {
     Some((sequence, Write { group, user, credentials, version, command }))
 }
 
-/// Appends a write to a batch, with the condition that it and the present `users` give it.
+/// Appends a write to a batch. Its condition depends on the write's expected version, and on whether the
+/// current `users` still allow it.
 pub(super) fn encode(write: &Write, header: DeferredHeader, users: &Users, body: &mut Vec<u8>) {
     let admitted = users.admit_queued(write);
     let condition = match write.version {
@@ -126,7 +129,8 @@ impl Queue {
         Ok(queue)
     }
 
-    /// Skips the sequences that a newer copy of this file may have issued, because groups would take them for repeats.
+    /// Skips the sequence numbers that may have been issued if this file is an old copy. Groups would treat
+    /// their reuse as duplicates.
     pub fn skip_to(&mut self, clock_ms: u64) {
         if 1 < self.next {
             self.next = self.next.max(clock_ms << 10);
@@ -174,7 +178,7 @@ impl Queue {
         }
     }
 
-    /// Tells this queue from those of other nodes.
+    /// The id that distinguishes this queue from those of other nodes.
     pub fn id(&self) -> u64 {
         self.journal.id
     }
@@ -189,7 +193,8 @@ impl Queue {
     pub fn writes_of(&self, group: GroupId) -> impl Iterator<Item = (u64, &Write)> {
         self.by_group.get(&group).into_iter().flatten().map(|sequence| (*sequence, &self.pending[sequence]))
     }
-    /// A batch for each pending write that `group` is to run, oldest first for each key. `None` for one that it cannot run alone.
+    /// Returns a batch for each pending write that `group` is to run, oldest first for each key. The element
+    /// is `None` for a write that also has keys in other groups.
     pub fn batches_for(&self, group: GroupId, router: &Router, users: &Users) -> Vec<Option<Vec<u8>>> {
         let batch = |(sequence, write): (&u64, &Write)| {
             let origin = Some(write.group).filter(|origin| router.class_with(*origin).is_none());
@@ -226,7 +231,7 @@ impl Queue {
     pub(super) fn push(&mut self, writes: Vec<Write>) -> Result<u64, AppendError> {
         let first = self.next;
         self.prepare()?;
-        // Also after a failure, because a restart may find these sequences.
+        // The sequence numbers are used up even if the append fails, because a restart may find the records.
         self.next += writes.len() as u64;
         self.journal.append((first..).zip(&writes).map(|(sequence, write)| write_record(sequence, write)))?;
         (first..).zip(writes).for_each(|(sequence, write)| self.add_write(sequence, write));
@@ -258,7 +263,7 @@ impl Queue {
         }
     }
 
-    /// Leaves no finished write in the file, and no reply that may quote a key or a value.
+    /// Rewrites the file without the finished writes, and without any reply that may quote a key or a value.
     pub(super) fn erase(&mut self) -> io::Result<()> {
         for result in self.results.values_mut() {
             if let Some(erased) = without_data(&result.1) {

@@ -1,5 +1,6 @@
-//! Tells a removal from a partition. The members refuse the links of a node that was removed while it was away, so it asks their admin
-//! endpoints: before it serves, and whenever it lacks links.
+//! Finds out whether this node was removed from the cluster, or is only cut off by a network split. The
+//! members refuse connections from a node that was removed while it was away. So the node asks their admin
+//! endpoints before it serves clients, and whenever it lacks links.
 
 use super::handover::HandoverClient;
 use super::replicas;
@@ -19,7 +20,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 const PERIOD: Duration = Duration::from_secs(2);
-/// How long silent members can delay a start, and how long they get later.
+/// How long the check at startup waits for members that do not answer. Later checks wait for `WAIT`.
 const WAIT_AT_START: Duration = Duration::from_secs(1);
 const WAIT: Duration = Duration::from_secs(3);
 
@@ -31,7 +32,8 @@ pub(super) fn check_at_start(directory: &Directory, events: &EventSink) {
     env::block_on(check(directory, NodeSet::default(), WAIT_AT_START, events));
 }
 
-/// Goes on asking. Once the node was removed, it hands over its eventual writes.
+/// Repeats the check periodically. Once this node was removed, hands over the writes of its eventually
+/// consistent replicas.
 pub async fn run(context: Rc<Context>, events: EventSink) {
     let Some(directory) = context.probe.groups().map(|access| &access.directory) else { return };
     let membership = loop {
@@ -107,7 +109,7 @@ async fn poll(
         env::detach(async move {
             let reply = env::timeout(wait, client.get("/members")).await.and_then(Result::ok);
             let answer = reply.and_then(|reply| serde_json::from_str::<Value>(&reply.body).ok());
-            // A later node may have the member's address.
+            // Another node may have taken over the member's address.
             sender.send(answer.filter(|answer| answer["cluster"] == cluster && answer["node"] != own)).await;
         });
     }
@@ -150,7 +152,8 @@ impl Tally {
         }
     }
 
-    /// Half of the others are more than may be Byzantine, and include one of every quorum that could remove this node.
+    /// Half of the other members, rounded up. That is more than can be Byzantine, and intersects every quorum
+    /// that could remove this node.
     fn half(&self) -> usize {
         self.others.div_ceil(2)
     }

@@ -1,4 +1,5 @@
-//! Relays the packets by which the eventual replicas of a removed node hand over their writes (`protocol::eventual::former`).
+//! Hands over the writes of a removed node's eventually consistent replicas, by relaying their packets to a
+//! member's admin endpoint (`protocol::eventual::former`).
 //!
 //! ```text
 //! request    group u32 · a packet
@@ -6,7 +7,7 @@
 //! ```
 
 use super::former_nodes;
-use super::former_nodes::NEVER;
+use super::former_nodes::REFUSED_PERMANENTLY;
 use super::handover::HandoverClient;
 use bytes::Buf;
 use quorate_core::base::hex::{from_hex, to_hex};
@@ -23,7 +24,7 @@ use std::time::Duration;
 const PATH: &str = "/members/eventual-writes";
 /// The answer to a request whose group was dropped.
 const DROPPED: &str = "dropped";
-/// A replica answers after it has synced its log.
+/// The pause between polls. A replica answers only after it has synced its log.
 const POLL_PAUSE: Duration = Duration::from_millis(20);
 /// A member that sends no packet for this long may be unable to take the writes, and the next one is asked.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -36,7 +37,7 @@ async fn exchange(context: &Context, group: &Group, peer: NodeId, packet: Option
     env::timeout(context.probe_wait, take).await??
 }
 
-/// Returns once every replica has handed over, or the members have refused that for good.
+/// Returns once every replica has handed over its writes, or the members have refused them permanently.
 pub(super) async fn send(context: &Context, directory: &Directory, mut handover_client: HandoverClient) {
     let (mut received, mut heard_at) = (None, env::now());
     while directory.unlogged().is_refused.get() == 0 {
@@ -81,7 +82,7 @@ pub async fn receive(context: &Context, request: &Request) -> Result<Response, R
             "node {holder} has had the position of node {id} since, so their writes cannot be told apart; rescue them with \
              `quorate export --survivor`"
         );
-        return Err(refuse(NEVER, &why));
+        return Err(refuse(REFUSED_PERMANENTLY, &why));
     }
     let group = groups.all.get(&GroupId(group)).filter(|group| group.is_member);
     let group = group.ok_or_else(|| refuse(503, "this member has no replica of the group"))?;

@@ -1,10 +1,13 @@
-//! The task that stores queued writes, answers for them, and submits them. It blocks on the disk, so a node gives it a thread.
+//! The task that stores queued writes, replies to their clients, and submits the writes to their groups. It
+//! blocks on the disk, so a node gives it a thread. A client that does not get a result in time gets a
+//! *receipt*, with which it can ask for the result later.
 //!
-//! The writes that were queued for one group have at most one batch in flight, which begins with the oldest. The next one leaves when the
-//! results are durable here. The groups recognize a write that is sent again (`quorate_store::resp::deferred`), so each runs once and in order.
+//! Each group has at most one batch of queued writes in flight, which begins with the oldest write. The next
+//! batch is sent when the results are durable here. The groups recognize a write that is sent again
+//! (`quorate_store::resp::deferred`), so each runs once and in order.
 //!
-//! After a failure, linearizable reads come before the next batch. They show that the group is back, and they bring this node's copy of
-//! the users up to date before their rules are checked again.
+//! After a failure, linearizable reads precede the next batch. They show that the group is reachable again,
+//! and they bring this node's copy of the users up to date before the access rules are checked again.
 
 use super::delivery::{self, Batch};
 use super::handover::HandoverClient;
@@ -39,7 +42,7 @@ struct Submitter {
     front_ends: FrontEnds,
     events: EventSink,
     token: Option<Token>,
-    /// The groups whose writes a task submits, and whether its last attempt has failed.
+    /// The groups that have a task submitting their writes, each with whether the task's last attempt failed.
     draining: SortedMap<GroupId, bool>,
     /// The clients that wait for a result, by the sequence of their write.
     waiting: SortedMap<u64, Responder>,
@@ -58,7 +61,8 @@ pub struct Counts {
     finished: [SharedCounter; Status::ALL.len()],
 }
 
-/// Connects the queue to the front ends. Returns its metrics, and what makes the task on the thread that is to run it.
+/// Connects the queue to the front ends. Returns its metrics, and a function that runs the task on the
+/// calling thread.
 pub(crate) fn connect(
     queue: Queue,
     (access, token): (&GroupAccess, Option<Token>),
@@ -111,7 +115,8 @@ fn offer(requester: &Sender<Request>, request: Request) {
     }
 }
 
-/// Answers the clients up to the sequence `last` that have no result in time.
+/// Waits for `RESULT_WAIT`, and then sends receipts to the clients that still wait for writes up to the
+/// sequence number `last`.
 async fn give_receipts(shared: Shared, last: u64) {
     env::sleep(RESULT_WAIT).await;
     let mut submitter = shared.borrow_mut();
@@ -122,7 +127,8 @@ async fn give_receipts(shared: Shared, last: u64) {
     }
 }
 
-/// Starts a task for each group that has writes and none. Those in `reachable` need no probe.
+/// Starts a task for each group that has pending writes and no task. The groups in `reachable` need no probe
+/// first.
 fn start_tasks(shared: &Shared, reachable: &SortedSet<GroupId>) {
     let Submitter { queue, draining, .. } = &mut *shared.borrow_mut();
     for group in
@@ -168,9 +174,10 @@ async fn drain(shared: Shared, origin: GroupId) {
     shared.borrow_mut().draining.remove(&origin);
 }
 
-/// What clients ask.
+/// Requests from clients.
 impl Submitter {
-    /// Returns the groups of the writes that may well answer soon, and the last sequence whose client waits for that.
+    /// Handles requests. Returns the groups that have new writes and are probably reachable, and the highest
+    /// sequence number whose client waits for a result.
     fn take(&mut self, requests: impl Iterator<Item = Request>) -> (SortedSet<GroupId>, Option<u64>) {
         let (mut writes, mut clients, mut bytes) = (Vec::new(), Vec::new(), self.queue.pending_bytes);
         for request in requests {
@@ -220,7 +227,7 @@ impl Submitter {
                 return clients.into_iter().for_each(|(.., responder)| responder.error(&text));
             }
         };
-        // Before any client goes on, or its next write could overtake this one.
+        // Publish before replying to any client, or its next write could overtake this one.
         self.publish();
         for (sequence, (group, may_wait, responder)) in (first..).zip(clients) {
             if may_wait && self.front_ends.users().is_confirmed() && self.draining.get(&group) != Some(&true)
@@ -232,7 +239,7 @@ impl Submitter {
         }
     }
 
-    /// The start of every receipt of this queue: the node's id, and half of the queue's.
+    /// The prefix of every receipt of this queue: the node's id, and the upper half of the queue's id.
     fn receipt_prefix(&self) -> String {
         format!("{}-{:08x}-", self.access.directory.config().member_id().get(), self.queue.id() >> 32)
     }
@@ -263,7 +270,8 @@ impl Submitter {
 
 /// The batches and their results.
 impl Submitter {
-    /// Whether the writes of `origin` may go. A group with a lower id may have had the same keys before a resize, and then goes first.
+    /// Whether the writes of `origin` may be submitted now. A group with a lower id may have owned the same
+    /// keys before a resize, and then its writes go first.
     fn has_turn(&self, origin: GroupId) -> bool {
         let (directory, routes) = (&self.access.directory, self.access.directory.routes().latest());
         let class = |group| {

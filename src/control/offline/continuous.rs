@@ -1,4 +1,8 @@
-//! [`extract`]: makes the state of one moment from checkpoints and entries, and writes it as a backup file.
+//! [`extract`] rebuilds the cluster's state at one point in time from the checkpoints and log entries of a
+//! continuous backup, and writes it as a backup file.
+//!
+//! The header of each log object has a *row* for each group whose entries it holds. A group's *route* is the
+//! checkpoint and the rows to replay, and its *cut* is the last slot to apply.
 
 mod scripts;
 
@@ -36,21 +40,21 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The headers within this time of the moment are read first, and then twice as many each time.
+/// The headers within this many milliseconds of the restore time are read first. Each further round doubles
+/// the span.
 const SPAN_MS: u64 = 6 * SKEW_MS;
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// What to extract.
 pub struct Extraction<'a> {
-    /// The backup.
     pub destination: &'a Destination,
-    /// Its private keys.
+    /// The private keys that decrypt the backup.
     pub identities: &'a Identities,
-    /// The moment. `None` for the newest that all groups cover.
+    /// The time to restore. `None` selects the newest time that the backup covers for all groups.
     pub until_ms: Option<u64>,
-    /// Whether a group that does not cover it gets its last state before.
+    /// Whether a group that is not covered at that time gets its last earlier state.
     pub accepts_gaps: bool,
-    /// Chooses the groups, by the cluster's shape. The file lists the others as missing.
+    /// Selects the groups to extract. The file lists the other groups as missing.
     pub is_wanted: &'a dyn Fn(&Manifest, GroupId) -> bool,
     /// An empty directory for the downloads, and for the values that exceed `cache_bytes`.
     pub scratch: &'a Path,
@@ -60,13 +64,13 @@ pub struct Extraction<'a> {
 
 /// What was written.
 pub struct Extracted {
-    /// The moment.
+    /// The time that was restored.
     pub until_ms: u64,
-    /// What is older than that.
+    /// Warnings about data that is older than that time, or unusable.
     pub warnings: Vec<String>,
 }
 
-/// The entries that were downloaded.
+/// A scratch file that holds the downloaded entries.
 struct Spool {
     file: File,
     end: u64,
@@ -79,7 +83,8 @@ struct Replay<'a> {
     wanted: &'a Extraction<'a>,
     until: u64,
     log: Vec<(u64, String)>,
-    /// The objects whose rows the timeline has, and how far from `until` they reach.
+    /// The indexes in `log` of the objects whose rows are in the timeline. `span` is how far from `until` the
+    /// next round of headers reaches.
     known: Range<usize>,
     span: u64,
     timeline: Timeline,
@@ -141,7 +146,7 @@ pub fn extract_from(
         all.all.get(&id).cloned().ok_or_else(|| damaged(NODES, format!("group {id} is unknown")))
     };
     let groups = manifest.groups().map(|(id, _)| group(id)).collect::<Result<Vec<_>, _>>()?;
-    // Other commands will fetch the groups, and they should not be the first to notice that the moment is not covered.
+    // Other commands will fetch the groups, but a time that the backup does not cover should be reported now.
     if chosen.is_empty() {
         groups.iter().try_for_each(|group| replay.find_route(group).map(drop))?;
     }
@@ -177,7 +182,8 @@ pub fn extract_from(
     Ok(Extracted { until_ms: replay.until, warnings: warnings.collect() })
 }
 
-/// Gives `directory` the catalog in the state of group 1, and returns the cluster's shape.
+/// Loads the catalog from the state of group 1 into `directory`, and returns the cluster's manifest and
+/// locations.
 fn describe(directory: &Directory, first: &Store, nodes: Vec<Description>) -> (Manifest, Locations) {
     first.catalog().into_iter().for_each(|catalog| directory.restore((**catalog).clone()));
     let (config, current, catalog) =
@@ -232,7 +238,8 @@ impl<'a> Replay<'a> {
         })
     }
 
-    /// The cluster as it began, and its nodes, the one that has written last at the end.
+    /// Returns the cluster's initial configuration as a directory, and the descriptions of its nodes, the
+    /// most recently written last.
     fn read_nodes(
         &mut self,
         genesis: Option<(&Resolved, &Sizes)>,
@@ -279,7 +286,7 @@ impl<'a> Replay<'a> {
         in_parallel(&new, read, |at, header| {
             match header {
                 Ok(header) => self.timeline.add(*at, &header.rows),
-                // It is a gap, unless another object has its entries.
+                // The object leaves a gap, unless another object has the same entries.
                 Err(why) if objects::is_unusable(&why) => {
                     self.unusable.push(why.message);
                     self.unreadable_ms = self.unreadable_ms.max(log[*at].0);
@@ -291,7 +298,8 @@ impl<'a> Replay<'a> {
         Ok(before.len() < self.log.len())
     }
 
-    /// Without a time, it takes the newest that all groups cover, unless that would leave out writes which the backup shows to exist.
+    /// If no time was given, chooses the newest that all groups cover. Fails if that would leave out writes
+    /// that the backup shows to exist.
     fn choose_time(&mut self) -> Result<(), Failure> {
         self.widen()?;
         if self.wanted.until_ms.is_some() || self.wanted.accepts_gaps {
@@ -323,11 +331,11 @@ impl<'a> Replay<'a> {
             self.warnings
                 .push(format!("some groups were shipped until {}, but not all; {cure}", show_time(newest)));
         }
-        // The headers so far surround the newest object, and not this time.
+        // The headers read so far surround the newest object, not the chosen time.
         self.widen().map(drop)
     }
 
-    /// `choices` is empty, or ends with "or ".
+    /// Builds the error for a refused restore. `choices` is empty, or ends with "or ".
     fn refusal(&self, what: &str, losses: &[String], choices: &str) -> Failure {
         const CAUSES_MAX: usize = 3;
         let causes =
@@ -390,7 +398,8 @@ impl<'a> Replay<'a> {
         Ok(found.unwrap_or_default())
     }
 
-    /// Downloads what these groups need, and chooses where each ends. An earlier checkpoint may stand in for an unusable object.
+    /// Downloads the objects that these groups need, and chooses each group's cut. An earlier checkpoint may
+    /// stand in for an unusable object.
     fn prepare(&mut self, groups: &[Arc<Group>], progress: &mut dyn Progress) -> Result<(), Failure> {
         let new = Vec::from_iter(groups.iter().filter(|group| !self.routes.contains_key(&group.id)));
         loop {
@@ -455,7 +464,7 @@ impl<'a> Replay<'a> {
         Ok(self.unusable.len() == known)
     }
 
-    /// Passes on the entries that follow the group's checkpoint.
+    /// Calls `take` for each entry that follows the group's checkpoint.
     fn entries(&self, group: GroupId, mut take: impl FnMut(Entry)) -> Result<(), Failure> {
         let route = &self.routes[&group];
         let mut slot = route.checkpoint.map_or(0, |it| it.slot);
@@ -482,7 +491,8 @@ impl<'a> Replay<'a> {
         path_of(&self.directory_of(group), group, Slot(checkpoint.slot))
     }
 
-    /// Writes the file of a checkpoint beside those of its bases. Returns the first of them that is unusable, with the cause.
+    /// Downloads a checkpoint and the checkpoints that it builds on. Returns the first that is unusable, with
+    /// the cause.
     fn download(
         &self,
         checkpoint: &Checkpoint,
@@ -514,7 +524,7 @@ impl<'a> Replay<'a> {
         Ok(why.map(|why| (*checkpoint, why)))
     }
 
-    /// The group's state at its cut. It remembers the transactions in `kept`.
+    /// Returns the group's state at its cut. The state keeps its records of the transactions in `kept`.
     fn recover(&self, group: &Group, kept: &SortedSet<Id>) -> Result<Recovered, Failure> {
         self.recover_with(group, kept, &mut |_, _| ())
     }

@@ -48,7 +48,7 @@ impl NewCluster {
         self
     }
 
-    /// What makes the states for `install`.
+    /// Returns the seeder that builds the states for `install`.
     pub fn seeder(&self) -> Seeder {
         self.seeder.clone()
     }
@@ -82,7 +82,7 @@ impl NewCluster {
         Ok(())
     }
 
-    /// Copies the staged segments to the members, and moves them to the last.
+    /// Copies the staged value segments to each member. For the last member they are moved instead.
     fn install_values(&self, seed: &Seed) -> Result<(), RunError> {
         let segments = value_files::segments(&self.staging).map_err(unwritable(&self.staging))?;
         let Some(last) = segments.last() else { return Ok(()) };

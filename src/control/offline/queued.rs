@@ -1,4 +1,5 @@
-//! Runs the writes that survivors have queued on a recovered state. Their clients hold receipts, and the old group will never take them.
+//! Applies the writes that surviving nodes had queued to a recovered state. Their clients hold receipts, and
+//! the old group will never execute them.
 
 use super::survivor::{Recovered, Survivor, combine};
 use crate::network_split::{Queue, open_queue};
@@ -13,10 +14,10 @@ use std::borrow::BorrowMut;
 
 /// The queues of all survivors.
 pub struct QueuedWrites {
-    /// With each node's id and position.
+    /// Each queue with its node's id and position.
     queues: Vec<(u32, NodeId, Queue)>,
     users: Users,
-    /// Of the newest catalog that a survivor has.
+    /// Routes by the newest catalog that a survivor has.
     router: Router,
 }
 
@@ -26,7 +27,7 @@ pub(super) fn keyspace(recovered: &mut Recovered) -> &mut Keyspace {
     applier.machine_mut()
 }
 
-/// Applies a batch of `node` that is in no log.
+/// Applies a batch directly to the state, without a log entry, as if `node` had submitted it.
 pub(super) fn apply(recovered: &mut Recovered, (node, now): (NodeId, Stamp), body: &[u8]) -> Replies {
     let (slot, level, origin) =
         (recovered.store.applied(), recovered.store.level(), Origin { node, ..Origin::default() });
@@ -41,7 +42,7 @@ pub(super) fn apply(recovered: &mut Recovered, (node, now): (NodeId, Stamp), bod
 }
 
 impl QueuedWrites {
-    /// Reads them without changing any file.
+    /// Reads the queues without changing any file.
     pub fn read(survivors: &[Survivor]) -> Result<QueuedWrites, RunError> {
         let (mut queues, users) =
             (Vec::new(), survivors[0].directory.routes().latest().front_ends.users().clone());
@@ -61,7 +62,8 @@ impl QueuedWrites {
         Ok(QueuedWrites { queues, users, router })
     }
 
-    /// Runs those of one group, which recognises any that it has run already. Those that fail are counted in its warnings.
+    /// Applies the queued writes of one group, which skips any that it has applied already. The group's
+    /// warnings count the writes that fail.
     pub fn run(&self, recovered: &mut Recovered) {
         let store = &recovered.store;
         let (group, now) =

@@ -36,14 +36,13 @@ pub struct Survivor {
     logs: SortedMap<GroupId, LogTail>,
     snapshots: BTreeMap<GroupId, Vec<Found>>,
     skips: Skips,
-    /// The records whose bodies are damaged: their groups' log ids and their slots, by the digests.
+    /// The log id and the slot of each record whose body is damaged, by the body's digest.
     lacking: SortedMap<Digest, (GroupId, Slot)>,
     _lock: Option<File>,
 }
 
 /// One group after every entry that the survivor's log holds.
 pub struct Recovered {
-    /// The state.
     pub store: Store,
     /// The term of the last entry.
     pub term: Term,
@@ -62,7 +61,7 @@ impl Survivor {
         Ok(Survivor { _lock, ..Survivor::open_unlocked(config, &Sizes::NODE)? })
     }
 
-    /// For the simulator.
+    /// Like `open`, without locking the directory. For the simulator.
     pub fn open_unlocked(config: &Resolved, sizes: &Sizes) -> Result<Survivor, RunError> {
         let (data, identity) =
             (&config.node.dir, Identity { cluster: config.cluster.id.0, node: config.node.id });
@@ -96,7 +95,7 @@ impl Survivor {
         Ok(shards.try_for_each(|shard| log::offline::salvage(&config.node.dir, identity, shard, emit))?)
     }
 
-    /// `bodies` take the place of damaged ones.
+    /// Reads the logs, and replaces damaged bodies with those in `bodies`.
     fn read_logs(&mut self, bodies: &SortedMap<Digest, Body>) -> Result<(), RunError> {
         let mut outcome = Ok(());
         (self.logs, self.lacking) = Default::default();
@@ -116,14 +115,14 @@ impl Survivor {
         outcome
     }
 
-    /// Lets each take from the others what is damaged in its own log and values.
+    /// Repairs the damaged log entries and long values of each survivor, in memory, from the other survivors.
     pub fn complete_each_other(all: &mut [Survivor]) -> Result<(), RunError> {
         let (wanted, mut bodies) =
             (SortedSet::from_iter(all.iter().flat_map(|it| it.lacking.keys().copied())), SortedMap::new());
         let mut values = Vec::new();
         for survivor in &*all {
             let (config, storage) = (survivor.directory.config(), survivor.directory.storage());
-            // A group reports the error when it needs them.
+            // An error is ignored here. A group that needs these values reports it later.
             values.extend(
                 (0..config.cluster.shards)
                     .filter_map(|shard| Some((shard, storage.open(config, shard).ok()?.values))),
@@ -159,7 +158,6 @@ impl Survivor {
         Ok(())
     }
 
-    /// The node's id.
     pub fn id(&self) -> u32 {
         self.directory.config().member_id().get()
     }
@@ -183,7 +181,8 @@ impl Survivor {
         (!is_witness).then_some(group)
     }
 
-    /// The group's log of one era. A node that has learned of the end of that era has none.
+    /// Returns the group's log for one era (the period between two protocol switches). A node that knows that
+    /// the era has ended has no log for it.
     fn log(&self, id: GroupId, era: u32) -> Option<(ProtocolKind, &LogTail)> {
         let class = self.group(id)?.in_era(era).class.clone();
         self.logs.get(&tagged(id, era)).filter(|_| era == class.era.number).map(|log| (class.protocol, log))
@@ -236,7 +235,8 @@ struct Replica {
 }
 
 impl Replica {
-    /// Snapshots hold only committed entries, so this orders the replicas of a group that has one log in each era.
+    /// The key by which a group's replicas are ordered. Snapshots hold only committed entries, so it is valid
+    /// for any group that has a single log in each era.
     fn position(&self) -> (u32, Slot) {
         (self.era, self.snapshot.slot)
     }
@@ -249,7 +249,7 @@ impl Replica {
             store.apply(changed.as_ref().unwrap_or(entry), None);
             store.drop_step(usize::MAX);
         }
-        // An eventual replica commits whatever is in its log.
+        // An eventually consistent replica treats every entry in its log as committed.
         let committed =
             if is_eventual { store.applied() } else { Slot(snapshot.slot.0 + tail.committed as u64) };
         let term = tail.entries.last().map_or(snapshot.term, |entry| entry.term);
@@ -257,7 +257,8 @@ impl Replica {
     }
 }
 
-/// The cluster's shape, from the newest catalog and the newest members that any of `survivors` knows. There must be at least one.
+/// Returns the cluster's manifest and locations, from the newest catalog and the newest membership that any
+/// of `survivors` knows. There must be at least one survivor.
 pub fn describe(survivors: &[Survivor]) -> Result<(Manifest, Locations), RunError> {
     let directories = || survivors.iter().map(|survivor| &survivor.directory);
     let catalog = directories().map(|it| it.latest().catalog.clone()).max_by_key(|catalog| catalog.version);
@@ -282,7 +283,8 @@ pub(crate) fn combine(
     combine_keeping(survivors, id, &SortedSet::new())
 }
 
-/// Like `combine`. The group remembers those of these transactions that it has committed after its snapshot.
+/// Like `combine`, but the state keeps its records of the transactions in `kept` that it has committed after
+/// its snapshot.
 pub(super) fn combine_keeping(
     survivors: &[Survivor],
     id: GroupId,

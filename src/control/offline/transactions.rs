@@ -1,10 +1,13 @@
-//! Finishes or undoes the transactions across partitions that the survivors' states have open.
+//! Finishes or undoes the cross-partition transactions that are open in the recovered states of surviving
+//! nodes.
 //!
-//! One that has begun to run in any group is finished by the code that would do so after a restart. The steps that this takes are
-//! kept, and applied again whenever a group is recovered, so that only the groups of open transactions are in memory together.
+//! A transaction that has begun to run in any group is finished by the same code as after a restart. The
+//! resulting steps are recorded, and applied again whenever a group is recovered. So only the groups of open
+//! transactions are in memory together.
 //!
-//! The states do not show one moment. A transaction may have run in one group, while the state of another is so old that it still waits
-//! for its locks there. It is finished after those that hold them.
+//! The states are not from the same moment. A transaction may have run in one group, while the state of
+//! another group is so old that the transaction still waits for its locks there. It is then finished after
+//! the transactions that hold those locks.
 
 use super::queued::{apply, keyspace};
 use super::survivor::{Recovered, Survivor, combine_keeping};
@@ -17,10 +20,11 @@ use quorate_replica::error::RunError;
 use quorate_resp::coordination::Id;
 use quorate_store::Keyspace;
 
-/// What became of them.
+/// The steps that settle the open transactions, and their outcomes.
 #[derive(Default)]
 pub struct OpenTransactions {
-    /// The groups must remember these although their logs say otherwise, because another group has not committed them yet.
+    /// The groups must keep their records of these transactions even where their logs drop them, because
+    /// another group has not committed them yet.
     ids: SortedSet<Id>,
     steps: SortedMap<GroupId, Vec<Step>>,
     /// A sentence for each kind of outcome.
@@ -34,8 +38,9 @@ enum Step {
 
 type States = SortedMap<GroupId, Recovered>;
 
-/// Whether a transaction has run in any group, and whether it waits in any. The lowest is to be settled first.
-fn standing(states: &mut States, id: &Id, groups: &[GroupId]) -> (bool, bool) {
+/// Returns whether a transaction has run in any group, and whether it waits for locks in any. The transaction
+/// with the lowest pair is settled first.
+fn run_status(states: &mut States, id: &Id, groups: &[GroupId]) -> (bool, bool) {
     let (mut has_run, mut waits) = (false, false);
     for group in groups {
         let Some(state) = states.get_mut(group).map(keyspace) else { continue };
@@ -45,7 +50,8 @@ fn standing(states: &mut States, id: &Id, groups: &[GroupId]) -> (bool, bool) {
     (has_run, waits)
 }
 
-/// Whether a group may lack steps of a transaction, and no group has the program to make them from.
+/// Whether a group may lack steps of a transaction, while no group still has the program from which the steps
+/// could be derived.
 fn may_lack_steps(states: &mut States, id: &Id, groups: &[GroupId]) -> bool {
     let mut any = |holds: fn(&Keyspace, &Id) -> bool| {
         groups.iter().any(|group| states.get_mut(group).is_some_and(|state| holds(keyspace(state), id)))
@@ -59,7 +65,7 @@ fn send(recovered: &mut Recovered, message: &[u8]) -> quorate_core::machine::Rep
 }
 
 impl OpenTransactions {
-    /// Reads the groups of all classes with partitions. It changes no file.
+    /// Settles the open transactions of all classes that have several partitions. Changes no file.
     pub fn settle(survivors: &[Survivor], manifest: &Manifest) -> Result<OpenTransactions, RunError> {
         let newest = survivors.iter().map(|it| &it.directory).max_by_key(|it| it.latest().catalog.version);
         let partitions =
@@ -71,7 +77,8 @@ impl OpenTransactions {
         )
     }
 
-    /// `recover` returns a group's state in which it remembers the given transactions.
+    /// Like `settle`. `recover` returns a group's state, which must keep its records of the given
+    /// transactions.
     pub(crate) fn settle_with<E>(
         partitions: impl Iterator<Item = GroupId>,
         routes: Latest<Routes>,
@@ -89,7 +96,7 @@ impl OpenTransactions {
             states.extend(recover(*group, &all.ids)?.map(|recovered| (*group, recovered)));
         }
         while let Some(((has_run, _), id)) =
-            open.iter().map(|(id, groups)| (standing(&mut states, id, groups), *id)).min()
+            open.iter().map(|(id, groups)| (run_status(&mut states, id, groups), *id)).min()
         {
             let groups = open.remove(&id).expect("it was just found");
             for group in groups.iter().filter(|_| has_run) {

@@ -20,30 +20,32 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 pub(crate) const OBJECT_BYTES_MAX: u64 = 256 << 20;
-/// A request is repeated for this long. A node must give up early, so that another can take over.
+/// How long a request is retried. A node must give up early, so that another node can take over.
 const REPEAT_FOR: Duration = Duration::from_secs(2);
 const LONG_REPEAT_FOR: Duration = Duration::from_secs(90);
-/// The pause between attempts doubles from the first to the second. Up to half of it is left out at random.
+/// The first and the longest pause between attempts. The pause doubles each time, and jitter shortens it by
+/// up to half.
 const PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(5)];
 /// Shorter pauses are not reported.
 const REPORTED_PAUSE_MIN: Duration = Duration::from_secs(1);
 
-/// Is told why a request is repeated.
+/// A callback that receives the reason for a retry.
 type Report = Box<dyn Fn(&str) + Send + Sync>;
 
 pub(crate) struct Bucket {
     address: Address,
     credentials_file: Option<PathBuf>,
     variables: Variables,
-    /// It is made anew after a failure that only a change of the configuration can cure.
+    /// Rebuilt after a failure that only a change of the configuration can cure.
     store: Mutex<Option<Arc<Store>>>,
-    /// It has one if it is patient.
+    /// Set if the bucket uses long retries.
     report: Option<Report>,
-    /// Until the store has answered, a mistyped address is likelier than an outage, and patience would only delay the error.
+    /// Until the store has answered once, a mistyped address is likelier than an outage, and long retries
+    /// would only delay the error.
     has_answered: AtomicBool,
 }
 
-/// What the address, the variables and the profile say together.
+/// The settings resolved from the address, the environment variables and the AWS profile.
 struct Store {
     root: String,
     region: String,
@@ -63,7 +65,7 @@ struct Call<'a> {
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Page {
-    /// It is required, so that the page of some web server does not pass for an empty list.
+    /// This field is required, so that an unrelated web page is not parsed as an empty list.
     is_truncated: bool,
     #[serde(default)]
     contents: Vec<Listed>,
@@ -114,7 +116,7 @@ impl Bucket {
     }
 
     pub fn put(&self, name: &str, body: &[u8]) -> io::Result<()> {
-        // A bucket with Object Lock demands a checksum, and this is the one that every store knows.
+        // A bucket with Object Lock requires a checksum, and every store supports MD5.
         let checksum = RustCryptoProvider::new().md5(body).map_err(io::Error::other)?;
         let header = Some(("content-md5", reqsign_core::hash::base64_encode(&checksum)));
         self.call(&Call { method: Method::PUT, target: self.address.object(name), header, body }).map(drop)
@@ -136,7 +138,7 @@ impl Bucket {
         .map(drop)
     }
 
-    /// The names in a folder, without it.
+    /// Returns the names of the objects in a folder, without the folder's prefix.
     pub fn list(&self, folder: &str) -> io::Result<Vec<String>> {
         let (prefix, mut names, mut token) = (format!("{}{folder}/", self.address.prefix), Vec::new(), None);
         let invalid = |why: &str| {
@@ -186,7 +188,7 @@ impl Bucket {
         Ok(known.insert(Arc::new(Store { root, region, connection, credentials })).clone())
     }
 
-    /// Repeats a request that may have failed by chance, and returns the body of the answer.
+    /// Sends a request, retries after transient failures, and returns the body of the answer.
     fn call(&self, call: &Call<'_>) -> io::Result<Vec<u8>> {
         let (begun, mut pause) = (Instant::now(), PAUSES[0]);
         loop {

@@ -41,7 +41,8 @@ impl Connection {
         })
     }
 
-    /// ureq's own choice would ignore the scheme, and a domain in `NO_PROXY` that lacks a leading dot.
+    /// Chooses the proxy for a URL. ureq's own choice would ignore the scheme, and any domain in `NO_PROXY`
+    /// that lacks a leading dot.
     fn proxy(&self, url: &Uri) -> Result<Option<Proxy>, Error> {
         let variable = |name: &str| {
             [name.to_lowercase(), name.to_uppercase()].iter().find_map(|it| self.variables.get_key_value(it))

@@ -1,4 +1,5 @@
-//! [`Credentials`]: finds, caches and renews the keys that sign requests. reqsign knows their sources, and this file does its I/O.
+//! [`Credentials`] finds, caches and renews the keys that sign S3 requests. The `reqsign` crate knows the
+//! sources of keys, and this file does the I/O for it.
 
 use super::connection::{Connection, Route};
 use super::{Cause, Error, Variables, printable};
@@ -33,7 +34,7 @@ pub(super) struct Credentials {
     pub context: Context,
     /// The path that `--credentials-file` gave. No other source is used then.
     file: Option<PathBuf>,
-    /// With the time of the last attempt to load them.
+    /// The current keys, with the time of the last attempt to load them.
     cached: Mutex<Option<(Credential, Instant)>>,
 }
 
@@ -51,7 +52,7 @@ struct Host {
     sts_endpoint: Option<String>,
 }
 
-/// What reqsign needs to read the profile, which makes no request.
+/// Returns a context without network access, which is enough for reqsign to read the profile.
 pub(super) fn offline_context(variables: &Variables, file: Option<&Path>) -> Context {
     let mut envs = variables.clone();
     envs.extend(file.map(|path| (FILE_VARIABLE.into(), path.to_string_lossy().into())));
@@ -101,7 +102,7 @@ impl Credentials {
         Ok(cached.insert(current).0.clone())
     }
 
-    /// Loads them anew after the store has refused these. Returns whether they have changed.
+    /// Reloads the keys after the store has rejected `refused`. Returns whether they have changed.
     pub fn replace(&self, refused: &Credential) -> bool {
         *lock(&self.cached) = None;
         let secrets = |it: &Credential| (it.secret_access_key.clone(), it.session_token.clone());
@@ -121,7 +122,7 @@ impl Credentials {
             }
             None => (Cause::Permanent, None),
         };
-        // reqsign takes a file that it cannot read for an empty one.
+        // reqsign treats an unreadable file as an empty one, so look for that cause here.
         let named = [FILE_VARIABLE, "AWS_CONFIG_FILE"].map(|name| self.context.env_var(name));
         let unreadable = named.iter().flatten().find_map(|path| block_on(self.context.file_read(path)).err());
         let causes = String::from_iter(
@@ -138,11 +139,13 @@ impl Credentials {
         Err(Error { cause, text: format!("there are no credentials for the profile {name}{causes}; {cure}") })
     }
 
-    /// In the order of the AWS SDKs. reqsign's own chain hides the error of a source, and goes on to another identity.
+    /// Returns the sources of keys, in the order of the AWS SDKs. reqsign's own chain is not used, because it
+    /// hides the error of a source and falls back to another identity.
     fn sources(&self, profile: &Profile) -> Vec<Source> {
         let roles = DefaultCredentialProvider::builder();
         match (&self.file, profile.get("role_arn")) {
-            // Its path comes over the network, so it may neither start a program nor send another file.
+            // The file's path arrives over the network, so the file must not be able to start a program or
+            // send another file.
             (Some(_), Some(_)) => {
                 vec![Box::new(roles.no_env().no_process().no_web_identity().no_sso().build())]
             }
@@ -176,7 +179,8 @@ impl FileRead for Files {
         if self.named.as_deref() != Some(path.as_ref()) {
             return Ok(text.as_bytes().into());
         }
-        // That file may also be a list of shell variables, whose names are those of a profile's keys.
+        // The named file may also be a list of shell variables, which have the same names as a profile's
+        // keys.
         let lines = text
             .split(['\r', '\n'])
             .map(|line| line.trim().trim_start_matches("export ").replace(['"', '\''], ""));

@@ -1,8 +1,9 @@
 //! The S3 client of the continuous backup. All calls block.
 //!
-//! - [`Bucket`] makes the requests, and repeats those that may have failed by chance.
-//! - `address` reads where they go, and `credentials` finds the keys that sign them, both like the tools of AWS.
-//! - `connection` sends them, through a proxy if the environment names one.
+//! - [`Bucket`] makes the requests, and retries after transient failures.
+//! - `address` parses the bucket's address, and `credentials` finds the signing keys, both as the AWS tools
+//!   do.
+//! - `connection` sends the requests, through a proxy if the environment names one.
 
 mod address;
 mod bucket;

@@ -1,4 +1,5 @@
-//! The client against mocks on loopback. Each bucket gets its own variables, in which the metadata service is off or is a mock.
+//! Tests the S3 client against mocks on loopback. Each bucket gets its own environment variables, which turn
+//! the metadata service off or point it to a mock.
 
 use super::{Bucket, Variables};
 use quorate_runtime::io::scratch::Scratch;
@@ -14,7 +15,7 @@ const KEYS: [(&str, &str); 2] = [("AWS_ACCESS_KEY_ID", "ENV"), ("AWS_SECRET_ACCE
 
 type Answer = (u16, String);
 
-/// Keeps each request as text, and answers it by a function of that text.
+/// An HTTP server that records each request as text, and computes the answer from that text.
 struct Mock {
     url: String,
     requests: Arc<Mutex<Vec<String>>>,
@@ -35,7 +36,7 @@ impl Mock {
         Mock::tunnelling(None, answer)
     }
 
-    /// With `tls` it is a proxy, and plays the server at the end of each tunnel.
+    /// With `tls` the mock is a proxy, and also acts as the server at the end of each tunnel.
     fn tunnelling(
         tls: Option<Arc<rustls::ServerConfig>>,
         answer: impl Fn(&str) -> Answer + Send + 'static,
@@ -149,7 +150,7 @@ fn a_list_is_read_in_any_dialect_and_is_whole_or_fails() {
 }
 
 #[test]
-fn an_error_has_the_stores_words_and_only_a_missing_key_is_not_found() {
+fn an_error_quotes_the_store_and_only_a_missing_key_is_not_found() {
     for (answer, kind, said) in [
         (refusal(404, "NoSuchKey", "No key."), ErrorKind::NotFound, "404 NoSuchKey: No key."),
         (refusal(404, "NoSuchBucket", "No bucket."), ErrorKind::Other, "404 NoSuchBucket: No bucket."),
@@ -167,11 +168,11 @@ fn an_error_has_the_stores_words_and_only_a_missing_key_is_not_found() {
 }
 
 #[test]
-fn a_patient_bucket_outlasts_the_throttling_at_which_a_node_gives_up() {
+fn long_retries_outlast_the_throttling_at_which_a_node_gives_up() {
     let throttled =
         || {
             let count = AtomicUsize::new(0);
-            // The shortest pauses before the last of these add up to more than a node's patience.
+            // Even with the shortest pauses, these retries take longer than a node's timeout.
             Mock::new(move |it| {
                 if count.fetch_add(1, SeqCst) < 7 { refusal(503, "SlowDown", "Slower.") } else { echo(it) }
             })
@@ -246,7 +247,7 @@ fn a_credentials_file_is_read_as_people_save_it_and_again_when_its_keys_are_refu
     assert_eq!(get(&rotated), "K us-east-1");
 }
 
-/// Plays STS and the metadata services. The keys are named after their source.
+/// Mocks STS and the metadata services. The keys are named after their source.
 fn roles(request: &str) -> Answer {
     let expiry = "2999-01-01T00:00:00Z";
     let json = |id: &str| {
@@ -338,7 +339,7 @@ fn a_store_with_a_private_ca_is_reached_through_the_proxy() {
     let config = config
         .with_no_client_auth()
         .with_single_cert(chain, PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap());
-    // It speaks no TLS, so only the proxy can answer for it.
+    // The store speaks no TLS, so only the proxy can answer for it.
     let (proxy, store) = (Mock::tunnelling(Some(config.unwrap().into()), echo), Mock::new(echo));
     let address = format!("s3://b?endpoint={}", store.url.replace("http", "https"));
     let through = |ca: &str| {

@@ -39,7 +39,7 @@ impl Body {
         let digest = Body::digest_of(&bytes);
         Body { bytes, digest }
     }
-    /// Takes bytes that are said to have `digest`; `None` if they do not.
+    /// Returns a body if `bytes` hash to `digest`, and `None` otherwise.
     pub fn verified(bytes: Bytes, digest: Digest) -> Option<Body> {
         (Body::digest_of(&bytes) == digest).then_some(Body { bytes, digest })
     }
@@ -57,7 +57,7 @@ impl Body {
     pub fn digest(&self) -> Digest {
         self.digest
     }
-    /// BLAKE3 of the bytes, also of none.
+    /// Returns the BLAKE3 hash of the bytes. Unlike the digest, it is not zero for an empty body.
     #[inline]
     pub fn hash(&self) -> Digest {
         if self.is_empty() { Digest::of(&[]) } else { self.digest }

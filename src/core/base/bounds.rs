@@ -9,21 +9,21 @@ use siphasher::sip::SipHasher13;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// So many bytes are small.
+/// The largest size, in bytes, that belongs to the small class.
 pub const SMALL_MAX: u64 = 1 << SMALL_BITS;
 const SMALL_BITS: u32 = 10;
-/// Number of classes: sizes are of 64 bits.
+/// The number of classes that cover all 64-bit sizes.
 pub const CLASSES: usize = 1 + 4 * (64 - SMALL_BITS as usize);
 
-/// A class of sizes; larger ones are of higher classes.
+/// A size class. Larger sizes have higher classes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Class(pub u8);
 
 impl Class {
-    /// That of everything that is small.
+    /// The class of all sizes up to `SMALL_MAX`.
     pub const SMALL: Class = Class(0);
 
-    /// The class of so many bytes.
+    /// Returns the class of a size in bytes.
     #[inline]
     pub fn of(bytes: u64) -> Class {
         if bytes <= SMALL_MAX {
@@ -33,7 +33,7 @@ impl Class {
         let quarter = ((bytes - 1) >> (octave - 2)) as u32 & 3;
         Class((4 * (octave - SMALL_BITS) + quarter + 1) as u8)
     }
-    /// The most bytes that are of it.
+    /// Returns the largest size in this class, in bytes.
     pub fn bytes_max(self) -> u64 {
         let Some(above) = self.0.checked_sub(1).map(u32::from) else { return SMALL_MAX };
         let most = (5 + u128::from(above % 4)) << (above / 4 + SMALL_BITS - 2);
@@ -41,30 +41,30 @@ impl Class {
     }
 }
 
-/// The larger of two sizes of a record, or both.
+/// The two size classes of a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Classes {
-    /// Of its longest string: key, value, or a field's name or value.
+    /// The class of the record's longest string: its key, its value, or a field's name or value.
     pub string: Class,
-    /// Of the whole, in logical bytes.
+    /// The class of the whole record, in logical bytes.
     pub record: Class,
 }
 
 impl Classes {
-    /// The higher of each.
+    /// Returns the higher `string` class and the higher `record` class.
     pub fn max(self, other: Classes) -> Classes {
         Classes { string: self.string.max(other.string), record: self.record.max(other.record) }
     }
 }
 
-/// Bounds by cells. Clones are the same; one agent writes.
+/// The size bounds of all cells. Clones share the cells, and only one agent writes them.
 #[derive(Clone, Debug, Default)]
 pub struct Bounds(Option<Arc<Cells>>);
 
 #[derive(Debug)]
 struct Cells {
     hasher: SipHasher13,
-    /// By how much a hash is shifted to give its cell.
+    /// The number of bits by which a key's hash is shifted right to give its cell.
     shift: u32,
     /// Allocated when the first cell gets a class that is not small.
     cells: OnceLock<Box<[AtomicU16]>>,
@@ -82,7 +82,8 @@ impl Cells {
 }
 
 impl Bounds {
-    /// Of `2^bits` cells, all small, for keys that are hashed with this. The default has none: anything may be of any size there.
+    /// Creates `2^bits` cells of the small class, for keys that are hashed with `hasher`. A default `Bounds`
+    /// has no cells, and so says nothing about sizes.
     pub fn new(hasher: SipHasher13, bits: u32) -> Bounds {
         assert!((1..=24).contains(&bits), "between 2 and 2^24 cells");
         Bounds(Some(Arc::new(Cells { hasher, shift: 64 - bits, cells: OnceLock::new() })))
@@ -91,7 +92,7 @@ impl Bounds {
     pub fn len(&self) -> usize {
         self.0.as_ref().map_or(0, |cells| cells.len())
     }
-    /// Whether nothing is known.
+    /// Returns whether there are no cells, so that no bound is known.
     pub fn is_empty(&self) -> bool {
         self.0.is_none()
     }
@@ -99,11 +100,11 @@ impl Bounds {
     pub fn is_allocated(&self) -> bool {
         self.0.as_ref().is_some_and(|cells| cells.cells.get().is_some())
     }
-    /// The hash of a key, of which the upper bits are its cell.
+    /// Returns the hash of `key`. Its upper bits select the key's cell.
     pub fn hash(&self, key: &[u8]) -> Option<u64> {
         self.0.as_ref().map(|cells| cells.hasher.hash(key))
     }
-    /// No record with this key's hash has more.
+    /// Returns upper bounds on the size of every record whose key has this hash.
     pub fn of(&self, hash: u64) -> Classes {
         self.0.as_ref().map_or(Classes::default(), |cells| cells.read((hash >> cells.shift) as usize))
     }
@@ -111,7 +112,7 @@ impl Bounds {
     pub fn get(&self, cell: usize) -> Classes {
         self.0.as_ref().map_or(Classes::default(), |cells| cells.read(cell))
     }
-    /// Says it from now on.
+    /// Publishes new size classes for `cell`.
     pub fn set(&self, cell: usize, classes: Classes) {
         let both = u16::from(classes.string.0) << 8 | u16::from(classes.record.0);
         if let Some(cells) = self.0.as_ref().filter(|_| both != 0 || self.is_allocated()) {
@@ -126,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_class_holds_what_is_of_it_and_is_at_most_a_quarter_too_high() {
+    fn a_class_bounds_its_sizes_and_is_at_most_a_quarter_too_high() {
         let mut last = Class::SMALL;
         for bits in SMALL_BITS..64 {
             for step in 0..8u64 {

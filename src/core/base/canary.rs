@@ -5,21 +5,21 @@
 //! applies to one thread only. The simulator runs a whole cluster on one thread, so tests on other threads
 //! are not affected. `quorate start --canary` switches one on in all threads of a node.
 
-/// Makes the enum, its names and its descriptions from one list.
+/// Generates the `Canary` enum with its names and descriptions from one list.
 macro_rules! canaries {
     ($($(#[doc = $text:literal])+ $variant:ident = $name:literal, $source:literal;)+) => {
-        /// A bug that can be switched on. Documentation of each: what goes wrong.
+        /// A bug that can be switched on. The documentation of each variant says what goes wrong.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
         pub enum Canary { $($(#[doc = $text])+ $variant),+ }
 
         impl Canary {
-            /// All, in the order of the list.
+            /// All canaries, in the order of declaration.
             pub const ALL: &'static [Canary] = &[$(Canary::$variant),+];
-            /// Its name on the command line.
+            /// Returns the canary's name on the command line.
             pub fn name(self) -> &'static str {
                 match self { $(Canary::$variant => $name),+ }
             }
-            /// Where the bug was met or is warned of.
+            /// Returns the paper, bug report or hazard id that describes the bug.
             pub fn source(self) -> &'static str {
                 match self { $(Canary::$variant => $source),+ }
             }
@@ -55,7 +55,7 @@ canaries! {
     QuiescentWithoutLeader = "quiescent-without-leader", "Raft thesis 3.4: a follower must notice a failed leader";
 
     // Switching protocols.
-    /// Entries after the seal of a log still take effect.
+    /// Entries after the stop slot of a log still take effect.
     AppliedAfterSeal = "applied-after-seal", "Lamport, Malkhi and Zhou, Reconfiguring a State Machine: the stop command";
 
     // Raft: the log.
@@ -179,7 +179,7 @@ canaries! {
     ForwardRenumbered = "forward-renumbered", "Raft thesis 6.3";
     /// Each node expires keys by its own clock.
     ExpiryByLocalClock = "expiry-by-local-clock", "hazard R32; Tendermint, differing app hashes";
-    /// A linearizable read judges expiry by the time of the last entry, however old that is.
+    /// A linearizable read decides expiry by the time of the last entry, however old that is.
     ReadIgnoresClock = "read-ignores-clock", "Redis, expired keys on replicas before 3.2";
     /// The iteration order of a hash table affects replicated state.
     UnorderedBucket = "unordered-bucket", "hazard R32; Tendermint, differing app hashes";
@@ -373,19 +373,19 @@ canaries! {
     PreparedAfterAbort = "prepared-after-abort", "Taft et al., CockroachDB: parallel commits";
     /// A coordinator aborts although every group may have granted its locks.
     AbortOnTimeout = "abort-on-timeout", "Gray and Lamport, Consensus on Transaction Commit";
-    /// A group grants its locks without finding out whether its share stays within the limits.
+    /// A group grants its locks without checking that its part of the transaction stays within the limits.
     GrantWithoutRehearsal = "grant-without-rehearsal", "Gray and Lamport, Consensus on Transaction Commit: a prepared group must be able to commit";
     /// The writes of a transaction that a limit has stopped in one partition stay in the others.
     StopKeepsOtherWrites = "stop-keeps-other-writes", "Haerder and Reuter, Principles of Transaction-Oriented Database Recovery";
     /// A backup captures each partition at a moment of its own.
     BackupWithoutBarrier = "backup-without-barrier", "Chandy and Lamport, Distributed Snapshots";
-    /// The continuous backup takes a replica that gets no entries for proof that its group is idle.
+    /// The continuous backup treats a replica that gets no entries as proof that its group is idle.
     BackupTrustsSilence = "backup-trusts-silence", "Raft thesis 6.4: a deposed leader must not serve reads";
     /// A resize leaves out the keys that have changed just before the old groups froze.
     ResizeSkipsLastRound = "resize-skips-last-round", "Clark et al., Live Migration of Virtual Machines, NSDI 2005, 3.3";
     /// The new groups of a resize take over while the old ones still accept writes.
     ResizeWithoutFreeze = "resize-without-freeze", "Lamport, Malkhi and Zhou, Reconfiguring a State Machine, 3.1";
-    /// The new groups of a restore take over before they have acknowledged the last pieces.
+    /// The new groups of a restore take over before they have acknowledged the last chunks.
     RestoreSwitchesEarly = "restore-switches-early", "Pillai et al., All File Systems Are Not Created Equal, OSDI 2014";
     /// With zero trust, a node that forwards to a group passes for a native client.
     ForwardedWriteTrusted = "forwarded-write-trusted", "Hardy, The Confused Deputy";
@@ -396,7 +396,7 @@ canaries! {
 }
 
 impl Canary {
-    /// The canary of this name.
+    /// Looks up a canary by its name on the command line.
     pub fn named(name: &str) -> Option<Canary> {
         Canary::ALL.iter().copied().find(|canary| canary.name() == name)
     }
@@ -410,27 +410,28 @@ thread_local! {
     static ON: std::cell::Cell<Option<Canary>> = std::cell::Cell::new(IN_NEW_THREADS.get().copied());
 }
 
-/// Switches the bug on, for good, in all threads that start from now on. Only the first call counts.
+/// Switches the bug on permanently in all threads that start from now on. Only the first call has an effect.
 #[cfg(feature = "canaries")]
 pub fn in_new_threads(canary: Canary) {
     IN_NEW_THREADS.get_or_init(|| canary);
 }
 
-/// Whether this thread runs with that bug.
+/// Returns whether this canary is switched on in the calling thread.
 #[cfg(feature = "canaries")]
 #[inline]
 pub fn on(canary: Canary) -> bool {
     ON.with(|on| on.get() == Some(canary))
 }
 
-/// Whether this thread runs with that bug: never, in a build without the feature `canaries`.
+/// Returns `false`, because this build lacks the cargo feature `canaries`.
 #[cfg(not(feature = "canaries"))]
 #[inline(always)]
 pub const fn on(_: Canary) -> bool {
     false
 }
 
-/// Runs `body` with that bug on this thread; it is off again afterwards, also after a panic.
+/// Runs `body` with the canary switched on in this thread. The previous setting is restored afterwards, even
+/// after a panic.
 #[cfg(feature = "canaries")]
 pub fn with<T>(canary: Canary, body: impl FnOnce() -> T) -> T {
     struct Restore(Option<Canary>);
@@ -449,7 +450,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn names_are_unique_and_lead_back() {
+    fn names_are_unique_and_round_trip() {
         let names: BTreeSet<_> = Canary::ALL.iter().map(|canary| canary.name()).collect();
         assert_eq!(names.len(), Canary::ALL.len());
         for canary in Canary::ALL {

@@ -5,7 +5,7 @@
 
 /// The clock takes 31 more bits, so the number stays exact in JSON readers that use 64-bit floats.
 const RANDOM_BITS: u32 = 20;
-/// The places of a [`History`].
+/// The number of entries in a [`History`].
 pub(crate) const HISTORY_MAX: usize = 32;
 /// Begins the message of every failure that is caused by a rollback.
 const ROLLED_BACK: &str = "the data directory is an older copy";
@@ -16,14 +16,14 @@ pub fn next(previous: u64, clock: super::Stamp, random: u64) -> u64 {
     (seconds << RANDOM_BITS) | (random & ((1 << RANDOM_BITS) - 1))
 }
 
-/// One start of a node, or several in a row that were merged.
+/// One start of a node, or several consecutive starts that were merged into one history entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Starts {
-    /// The incarnation of the first of them.
+    /// The incarnation of the first start.
     pub first: u64,
-    /// The incarnation of the last of them; 0 in unused places of a history.
+    /// The incarnation of the last start. It is 0 in an unused history entry.
     pub last: u64,
-    /// The last batch that they wrote, as a later start found it.
+    /// The last batch that these starts wrote to the log, as found by a later start.
     pub end: Option<u64>,
 }
 
@@ -39,7 +39,8 @@ impl History {
         history
     }
 
-    /// Adds a start. A full history gives up its smallest gap, so a node that restarts in a loop keeps the gap of a rollback.
+    /// Adds a start. A full history makes space by merging the two entries with the smallest gap between
+    /// them, so a node that restarts in a loop keeps the gap that a rollback left.
     #[must_use]
     pub fn with(mut self, incarnation: u64) -> History {
         let mut free = HISTORY_MAX - 1;
@@ -53,14 +54,16 @@ impl History {
         self
     }
 
-    /// The present start has read the log; `end_of` gives the last batch that an incarnation wrote.
+    /// Records where the log ended after each earlier start. Call it once the current start has read the log.
+    /// `end_of` returns the last batch that an incarnation wrote.
     pub fn recovered(&mut self, end_of: impl Fn(u64) -> u64) {
         for earlier in self.0[1..].iter_mut().filter(|starts| starts.last != 0) {
             earlier.end.get_or_insert(end_of(earlier.last));
         }
     }
 
-    /// Where the log ended after `incarnation` at the latest, if that is an earlier one.
+    /// Returns an upper bound on where the log ended after `incarnation`, if that is an earlier incarnation
+    /// of this directory.
     pub fn end_of(&self, incarnation: u64) -> Option<u64> {
         self.find(incarnation)?.end
     }
@@ -84,7 +87,8 @@ pub fn refusal(evidence: &str) -> String {
     )
 }
 
-/// The lost start that a refusal names as `(incarnation N)`. A Byzantine peer may have made it up, so one after the year 2106 is ignored.
+/// Extracts the lost incarnation that a refusal message names as `(incarnation N)`. A Byzantine peer may have
+/// invented it, so an incarnation after the year 2106 is ignored.
 pub fn lost_start(refusal: &str) -> Option<u64> {
     let (number, _) = refusal.split_once("(incarnation ")?.1.split_once(')')?;
     number.parse().ok().filter(|lost: &u64| lost >> RANDOM_BITS <= u32::MAX.into())

@@ -9,27 +9,29 @@
 
 use std::time::Duration;
 
-/// The estimate of one kind of question.
+/// A latency estimate for one kind of request, and the retransmission timeout (`silence`) that follows from
+/// it.
 #[derive(Clone, Debug)]
 pub struct Latency {
-    /// Silence is never shorter.
+    /// The minimum retransmission timeout.
     least: Duration,
-    /// Nor longer: by then nobody waits any more.
+    /// The maximum retransmission timeout. After this time no caller still waits for the answer.
     most: Duration,
-    /// Smoothed latency and smoothed deviation, once something was answered.
+    /// The smoothed latency and the smoothed deviation. `None` before the first sample.
     known: Option<(Duration, Duration)>,
-    /// How often the silence has doubled since the last sample.
+    /// How often the timeout has doubled since the last sample.
     doublings: u32,
 }
 
 impl Latency {
-    /// Nothing is known yet.
+    /// Creates an estimate without samples, whose timeout stays between `least` and `most`.
     pub fn new(least: Duration, most: Duration) -> Latency {
         Latency { least: least.min(most), most, known: None, doublings: 0 }
     }
-    /// What was sent once was answered after so long. Of what was sent again nobody can say which time is answered (Karn).
+    /// Records the latency of a request that was sent only once. A retransmitted request gives no sample,
+    /// because its answer may belong to any of the copies (Karn's algorithm).
     pub fn sample(&mut self, took: Duration) {
-        // A process that was stopped for an hour has learned nothing about the next one.
+        // Cap the sample: a process that was suspended for an hour says nothing about future latency.
         let took = took.min(self.most);
         let known = match self.known {
             None => (took, took / 2),
@@ -40,26 +42,27 @@ impl Latency {
         };
         (self.known, self.doublings) = (Some(known), 0);
     }
-    /// What was sent was not answered in time. The longer silence holds for what is sent from now on, until something that was sent
-    /// once is answered: a group that has become slow for good would else be asked everything twice, and never give a sample.
+    /// Doubles the timeout, because a request was not answered in time. The longer timeout applies until the
+    /// next sample. Otherwise a group that has become permanently slow would get every request twice, and
+    /// would never yield a sample.
     pub fn back_off(&mut self) {
         if self.silence() < self.most {
             self.doublings += 1;
         }
     }
-    /// The shortest silence.
+    /// Returns the minimum retransmission timeout.
     pub fn least(&self) -> Duration {
         self.least
     }
-    /// How long it usually takes; nothing as long as that is not known.
+    /// Returns the smoothed latency, or zero before the first sample.
     pub fn smoothed(&self) -> Duration {
         self.known.map_or(Duration::ZERO, |(smoothed, _)| smoothed)
     }
-    /// The same, within the limits of a silence.
+    /// Returns the smoothed latency, clamped to the minimum and maximum timeout.
     pub fn usual(&self) -> Duration {
         self.smoothed().max(self.least).min(self.most)
     }
-    /// After which silence something goes again.
+    /// Returns the retransmission timeout: how long to wait for an answer before sending a request again.
     pub fn silence(&self) -> Duration {
         let estimate = self.known.map_or(Duration::ZERO, |(smoothed, deviation)| smoothed + 4 * deviation);
         estimate.max(self.least).saturating_mul(1 << self.doublings.min(31)).min(self.most)
@@ -83,14 +86,15 @@ mod tests {
         latency.sample(ms(100));
         assert_eq!(latency.silence(), ms(100 + 4 * 50), "2.2: SRTT is R, RTTVAR is R/2");
         latency.sample(ms(180));
-        // 2.3: RTTVAR is 3/4 of 50 and 1/4 of 80, with the SRTT of before; SRTT is 7/8 of 100 and 1/8 of 180.
+        // Section 2.3: RTTVAR is 3/4 of 50 plus 1/4 of 80, using the previous SRTT. SRTT is 7/8 of 100 plus
+        // 1/8 of 180.
         assert_eq!(latency.silence(), Duration::from_micros(110_000 + 4 * 57_500));
         (0..100).for_each(|_| latency.sample(ms(100)));
         assert!((ms(100)..ms(101)).contains(&latency.silence()), "what never varies: {latency:?}");
     }
 
     #[test]
-    fn a_fast_group_is_given_the_least_and_a_slow_one_no_more_than_anybody_waits() {
+    fn the_timeout_stays_between_its_minimum_and_maximum() {
         let mut latency = Latency::new(LEAST, MOST);
         assert_eq!(latency.silence(), LEAST, "before the first answer");
         (0..10).for_each(|_| latency.sample(ms(3)));
@@ -103,16 +107,17 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_becomes_slow_is_found_out_by_backing_off() {
+    fn backing_off_adapts_to_a_group_that_becomes_slow() {
         let mut latency = Latency::new(LEAST, MOST);
         latency.sample(ms(5));
-        // It answers after a second from now on: what is sent again gives no sample, until the silence is long enough.
-        let mut vain = 0;
+        // From now on the group answers after one second. Retransmitted requests give no sample, so only
+        // backing off can raise the timeout.
+        let mut timeouts = 0;
         while latency.silence() < ms(1000) {
             latency.back_off();
-            vain += 1;
+            timeouts += 1;
         }
-        assert_eq!(vain, 3);
+        assert_eq!(timeouts, 3);
         latency.sample(ms(1000));
         assert!(ms(1000) < latency.silence() && latency.silence() < ms(2000), "{:?}", latency.silence());
         (0..100).for_each(|_| latency.back_off());

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 #[derive(Debug)]
 pub struct Latest<T> {
     value: Arc<Mutex<Arc<T>>>,
-    /// How often it was replaced, and once for the first.
+    /// The version: 1 for the initial value, plus 1 for each replacement.
     changes: SharedCounter,
 }
 
@@ -19,11 +19,10 @@ impl<T> Clone for Latest<T> {
 }
 
 impl<T> Latest<T> {
-    /// Begins with this one.
     pub fn new(value: T) -> Latest<T> {
         Latest { value: Arc::new(Mutex::new(Arc::new(value))), changes: SharedCounter::new(1) }
     }
-    /// Another one from now on.
+    /// Replaces the value.
     pub fn put(&self, value: T) {
         // No code runs under the lock that could panic half-way.
         *lock(&self.value) = Arc::new(value);
@@ -33,7 +32,8 @@ impl<T> Latest<T> {
     pub fn latest(&self) -> Arc<T> {
         lock(&self.value).clone()
     }
-    /// The latest, if whoever has seen so many changes (0 at first) has not seen it yet.
+    /// Returns the latest value if its version differs from `seen`, and updates `seen`. A reader starts with
+    /// `seen` at 0.
     pub fn news(&self, seen: &mut u64) -> Option<Arc<T>> {
         let changes = self.changes.get();
         (std::mem::replace(seen, changes) != changes).then(|| self.latest())
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_looks_sees_the_latest_once() {
+    fn a_reader_sees_the_latest_value_once() {
         let (latest, mut seen) = (Latest::new(0), 0);
         assert_eq!(latest.news(&mut seen), Some(Arc::new(0)));
         assert_eq!(latest.news(&mut seen), None);

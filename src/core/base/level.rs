@@ -39,11 +39,11 @@ pub fn check_served(level: u64) -> Result<(), String> {
 /// The levels that the threads of a node share.
 #[derive(Clone, Debug, Default)]
 pub struct Levels {
-    /// The level of the applied log. From the store.
+    /// The level of the applied log. The store publishes it.
     pub in_force: super::SharedCounter,
-    /// The level for which the node wants to vote. From the replica.
+    /// The level for which the node wants to vote. The replica publishes it.
     pub wanted: super::SharedCounter,
-    /// The level that the superblock records. A vote cannot be withdrawn, so it is sent only after this has reached its level: from then on
-    /// no older release opens the directory.
+    /// The level that the superblock records. From then on, no older release opens the directory. A vote
+    /// cannot be withdrawn, so the node votes for a level only after this counter has reached it.
     pub stored: super::SharedCounter,
 }

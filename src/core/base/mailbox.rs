@@ -14,7 +14,6 @@ impl<T> Default for Mailbox<T> {
 }
 
 impl<T> Mailbox<T> {
-    /// Appends a value.
     pub fn push(&self, value: T) {
         lock(&self.0).push(value);
     }

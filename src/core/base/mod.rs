@@ -49,7 +49,6 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub struct Locked<T>(Mutex<T>);
 
 impl<T> Locked<T> {
-    /// Wraps the data.
     pub fn new(value: T) -> Locked<T> {
         Locked(Mutex::new(value))
     }
@@ -60,8 +59,8 @@ impl<T> Locked<T> {
     }
 }
 
-/// A member of the cluster, from 1 to `limits::NODES_MAX`, or above that a native client. It names a configured identity, never an
-/// address.
+/// The id of a cluster member, from 1 to `limits::NODES_MAX`, or above that of a native client. It names a
+/// configured identity, never an address.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Hash)]
 pub struct NodeId(pub u8);
 
@@ -69,10 +68,11 @@ pub struct NodeId(pub u8);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Hash)]
 pub struct GroupId(pub u32);
 
-/// The one group that a node hosts today. Ids are in every record, frame and metric nevertheless.
+/// The id of the first group, which also holds the users and the catalog.
 pub const GROUP_ONE: GroupId = GroupId(1);
 
-/// A place in a group's log, from 1; Raft's *index*, Paxos's *instance*, PBFT's *sequence number*. 0 is before the first.
+/// An index in a group's log, from 1: Raft's *index*, Paxos's *instance*, PBFT's *sequence number*. 0 means
+/// before the first entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Hash)]
 pub struct Slot(pub u64);
 
@@ -80,15 +80,19 @@ pub struct Slot(pub u64);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Hash)]
 pub struct Term(pub u64);
 
-/// A reign of one primary in a Byzantine group. Its upper half is the epoch that it belongs to, so views of a later epoch are later, and
-/// whatever names a view names its epoch; the primary is the member number `v mod n` by the lower half `v`.
+/// The period of one primary in a Byzantine-tolerant group.
+///
+/// The upper 32 bits hold the epoch, which is the period of one membership. Views of a later epoch therefore
+/// compare greater, and every view identifies its epoch. The lower 32 bits hold the view number `v`, and the
+/// primary is member number `v mod n`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Hash)]
 pub struct View(pub u64);
 
-/// A term as operators are told of it: Raft's, or a view within its epoch. Cores and figures number it through (`View`), so that it rises.
+/// A term as it is shown to operators: a Raft term, or a view number with its epoch. Protocol cores and
+/// metrics pack both into one number (see `View`), which never decreases.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct EpochTerm {
-    /// Which membership; 0 while the first members are in force, and in Raft.
+    /// The number of the membership. It is 0 for the initial members, and always in Raft.
     pub epoch: u64,
     /// The Raft term, or the PBFT view number within `epoch`.
     pub term: u64,
@@ -97,12 +101,14 @@ pub struct EpochTerm {
 /// Bits of a view's number within its epoch.
 const EPOCH_SHIFT: u32 = 32;
 
-/// Names one write to the shard's log, from 1. Cumulative: durable at `t` means durable at every `u <= t`.
-/// A ticket names a write, never a position, so an overwritten entry cannot be mistaken for its successor.
+/// Identifies one write to a shard's log, counted from 1. Durability is cumulative: if ticket `t` is durable,
+/// so is every `u <= t`. A ticket identifies a write and not a log position, so an overwritten entry cannot
+/// be mistaken for its replacement.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Hash)]
 pub struct Ticket(pub u64);
 
-/// Names an asynchronous errand of a core (a fetch), unique within one life of the node.
+/// Identifies an asynchronous disk read that a protocol core has requested. It is unique within one run of
+/// the node's process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Hash)]
 pub struct JobId(pub u64);
 
@@ -123,7 +129,6 @@ impl Slot {
 impl Term {
     /// Before the first election.
     pub const ZERO: Term = Term(0);
-    /// The term after this one.
     #[inline]
     pub fn next(self) -> Term {
         Term(self.0 + 1)
@@ -132,28 +137,27 @@ impl Term {
 impl View {
     /// The initial view.
     pub const ZERO: View = View(0);
-    /// The view after this one.
     #[inline]
     pub fn next(self) -> View {
         View(self.0 + 1)
     }
-    /// The first of an epoch.
+    /// Returns the first view of `epoch`.
     pub fn first_of(epoch: u64) -> View {
         View(epoch << EPOCH_SHIFT)
     }
-    /// The epoch that it belongs to.
+    /// Returns the epoch that the view belongs to.
     #[inline]
     pub fn epoch(self) -> u64 {
         self.0 >> EPOCH_SHIFT
     }
-    /// Its number within its epoch, from 0.
+    /// Returns the view's number within its epoch, from 0.
     #[inline]
     pub fn number(self) -> u64 {
         self.0 & ((1 << EPOCH_SHIFT) - 1)
     }
 }
 impl EpochTerm {
-    /// What stands behind a core's number.
+    /// Splits a protocol core's packed term or view into its epoch and term.
     pub fn of(number: u64) -> EpochTerm {
         EpochTerm { epoch: View(number).epoch(), term: View(number).number() }
     }
@@ -171,14 +175,16 @@ impl Ticket {
     pub const ZERO: Ticket = Ticket(0);
 }
 
-/// Who submitted a batch: a front of a node, in one of that node's lives. Sequences count from 1 within it.
+/// The submitter of a batch: one front end of a node, in one incarnation (run) of that node. Each origin
+/// numbers its batches from 1.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Hash)]
 pub struct Origin {
     /// The node whose clients sent the commands, or the native client that did.
     pub node: NodeId,
-    /// Which of the node's fronts (one a shard).
+    /// The id of the node's front end (one per shard).
     pub lane: u8,
-    /// The node's incarnation (`incarnation`), or when the client began. A higher one supersedes a lower one.
+    /// The node's incarnation (see `incarnation`), or the time at which the client started. A higher value
+    /// supersedes a lower one.
     pub boot: u64,
 }
 

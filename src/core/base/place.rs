@@ -5,7 +5,7 @@ use super::{GroupId, Slot};
 use std::cell::Cell;
 use std::fmt;
 
-/// What a thread is busy with.
+/// The agent, group and slot that a thread is working on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Place {
     /// The agent's name; empty outside of agents.
@@ -33,12 +33,12 @@ impl fmt::Display for Place {
     }
 }
 
-/// The run loop says whose turn it is.
+/// Records the agent whose turn begins. The event loop calls it.
 pub fn enter_agent(agent: &'static str) {
     HERE.with(|here| here.set(Place { agent, ..here.get() }));
 }
 
-/// An agent says what it is about.
+/// Records the group and slot that the current agent is working on.
 pub fn enter_slot(group: GroupId, slot: Slot) {
     HERE.set(Place { group, slot, ..HERE.get() });
 }

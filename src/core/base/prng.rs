@@ -25,7 +25,7 @@ impl Prng {
         assert!(0 < n);
         ((u128::from(self.next_u64()) * u128::from(n)) >> 64) as u64
     }
-    /// True `num` times in `den`.
+    /// Returns true with probability `num / den`.
     pub fn chance(&mut self, num: u64, den: u64) -> bool {
         self.below(den) < num
     }

@@ -15,7 +15,8 @@ use std::mem::MaybeUninit;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The producer checks for an empty ring once in so many values, because that is a shared read. A prime rarely keeps step with bursts.
+/// The producer checks for an empty ring only once per this many values, because the check reads the
+/// consumer's index. A prime period rarely coincides with the size of a burst.
 const REWIND_EVERY: usize = 7;
 
 struct Shared<T> {
@@ -30,7 +31,7 @@ struct Shared<T> {
 
 // SAFETY: a slot is touched by one side at a time: the producer before it publishes `tail`, the consumer until it publishes `head`.
 unsafe impl<T: Send> Sync for Shared<T> {}
-// SAFETY: as above; values move between threads, so `T: Send` is asked for.
+// SAFETY: as above. Values move between threads, so `T: Send` is required.
 unsafe impl<T: Send> Send for Shared<T> {}
 
 impl<T> Shared<T> {
@@ -42,7 +43,7 @@ impl<T> Drop for Shared<T> {
     fn drop(&mut self) {
         let (head, tail) = (self.head.load(Ordering::Relaxed), self.tail.load(Ordering::Relaxed));
         for index in head..tail {
-            // SAFETY: both handles are gone, and what lies between head and tail was written and not read.
+            // SAFETY: both handles are gone, and the slots between head and tail were written and not read.
             unsafe { (*self.slot(index)).assume_init_drop() };
         }
     }
@@ -72,17 +73,16 @@ pub fn ring<T>(capacity: usize) -> (Producer<T>, Consumer<T>) {
 }
 
 impl<T> Producer<T> {
-    /// Number of values that fit now. Only this side can lower it.
+    /// Returns the number of values that fit now. Only the producer can lower it.
     #[inline]
     pub fn space(&mut self) -> usize {
         self.head_seen = self.shared.head.load(Ordering::Acquire);
         self.shared.slots.len() - (self.tail - self.head_seen)
     }
-    /// Number of values it can ever hold.
     pub fn capacity(&self) -> usize {
         self.shared.slots.len()
     }
-    /// Puts a value in, or gives it back when the ring is full.
+    /// Appends a value, or returns it as the error if the ring is full.
     #[inline]
     pub fn push(&mut self, value: T) -> Result<(), T> {
         if self.tail - self.head_seen == self.shared.slots.len() && self.space() == 0 {
@@ -100,11 +100,10 @@ impl<T> Producer<T> {
 }
 
 impl<T> Consumer<T> {
-    /// Number of values it can ever hold.
     pub fn capacity(&self) -> usize {
         self.shared.slots.len()
     }
-    /// Number of values that can be taken now. Only this side can lower it.
+    /// Returns the number of values that can be taken now. Only the consumer can lower it.
     #[inline]
     pub fn len(&mut self) -> usize {
         self.tail_seen = self.shared.tail.load(Ordering::Acquire);
@@ -164,31 +163,32 @@ impl<T: Send> Counted for Shared<T> {
 pub struct Arrivals(Arc<dyn Counted>);
 
 impl Arrivals {
-    /// The number so far.
     pub fn count(&self) -> usize {
         self.0.count()
     }
 }
 
-/// How many bytes wait in a ring whose values differ in size, as its writing end knows by how many values are left there.
+/// Tracks how many bytes wait in a ring whose values differ in size. The producer records each value's size
+/// here, and infers from the ring's length which values have been consumed.
 #[derive(Default)]
 pub struct Load {
-    /// Of the values that were in the ring when somebody last looked, and those since.
+    /// The sizes of the values that were in the ring at the last call of `bytes`, and of those added since.
     sizes: VecDeque<usize>,
     bytes: usize,
 }
 
 impl Load {
-    /// A value of so many bytes was put in.
+    /// Records that a value of this size was pushed.
     pub fn add(&mut self, bytes: usize) {
         self.sizes.push_back(bytes);
         self.bytes += bytes;
     }
-    /// How many values are remembered.
+    /// Returns the number of sizes that are stored.
     pub fn remembered(&self) -> usize {
         self.sizes.len()
     }
-    /// What has not been taken out. Every value of `ring` was added here.
+    /// Returns the total size of the values that are still in `ring`. Every value in `ring` must have been
+    /// recorded with `add`.
     pub fn bytes<T>(&mut self, ring: &mut Producer<T>) -> usize {
         let waiting = ring.capacity() - ring.space();
         let taken = self.sizes.len() - waiting;
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_waits_in_a_ring_is_known_by_its_bytes() {
+    fn load_counts_the_bytes_that_wait_in_a_ring() {
         let ((mut tx, mut rx), mut load) = (ring(4), Load::default());
         for bytes in [5, 0, 7] {
             tx.push(()).unwrap();
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn values_come_out_in_order_and_a_full_ring_gives_back() {
+    fn values_come_out_in_order_and_a_full_ring_returns_the_value() {
         let (mut tx, mut rx) = ring(4);
         (0..4).for_each(|i| tx.push(i).unwrap());
         assert_eq!(tx.push(9), Err(9));
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_left_inside_is_dropped_once() {
+    fn unread_values_are_dropped_once() {
         let token = Arc::new(());
         let (mut tx, mut rx) = ring(8);
         (0..5).for_each(|_| tx.push(token.clone()).unwrap());

@@ -7,29 +7,26 @@ use super::NodeId;
 pub struct NodeSet(pub u64);
 
 impl NodeSet {
-    /// Adds `n`; true if it was not there.
+    /// Adds `n`, and returns whether it was absent.
     pub fn insert(&mut self, n: NodeId) -> bool {
         assert!(u32::from(n.0) < u64::BITS, "a set is of members");
         let fresh = !self.contains(n);
         self.0 |= 1 << n.0;
         fresh
     }
-    /// Takes `n` out.
     #[inline]
     pub fn remove(&mut self, n: NodeId) {
         self.0 &= !1u64.checked_shl(n.0.into()).unwrap_or(0);
     }
-    /// Whether `n` is in it; a native client never is.
+    /// Returns whether the set contains `n`. It never contains a native client.
     #[inline]
     pub fn contains(self, n: NodeId) -> bool {
         self.0 & 1u64.checked_shl(n.0.into()).unwrap_or(0) != 0
     }
-    /// How many nodes are in it.
     #[inline]
     pub fn len(self) -> usize {
         self.0.count_ones() as usize
     }
-    /// Whether no node is in it.
     #[inline]
     pub fn is_empty(self) -> bool {
         self.0 == 0
@@ -52,7 +49,7 @@ impl NodeSet {
     pub fn without(self, other: NodeSet) -> NodeSet {
         NodeSet(self.0 & !other.0)
     }
-    /// The members, in rising order.
+    /// Iterates over the nodes in ascending order of id.
     pub fn iter(self) -> impl Iterator<Item = NodeId> {
         let mut rest = self.0;
         std::iter::from_fn(move || {

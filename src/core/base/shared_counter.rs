@@ -5,16 +5,16 @@ use crossbeam::utils::CachePadded;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A shared number. Clones name the same number.
+/// An atomic `u64`. Clones share the same value.
 #[derive(Clone, Debug, Default)]
 pub struct SharedCounter(Arc<CachePadded<AtomicU64>>);
 
 impl SharedCounter {
-    /// A number of its own.
     pub fn new(value: u64) -> SharedCounter {
         SharedCounter(Arc::new(CachePadded::new(AtomicU64::new(value))))
     }
-    /// The latest value; what its writer did before is visible.
+    /// Returns the latest value. Everything that its writer did before publishing it is visible to the
+    /// caller.
     #[inline]
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Acquire)
@@ -24,7 +24,7 @@ impl SharedCounter {
     pub fn set(&self, value: u64) {
         self.0.store(value, Ordering::Release);
     }
-    /// Adds, for numbers with several writers. Returns the value before.
+    /// Adds `value` and returns the previous value. Use it for counters with several writers.
     #[inline]
     pub fn add(&self, value: u64) -> u64 {
         self.0.fetch_add(value, Ordering::AcqRel)

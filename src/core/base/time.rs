@@ -1,4 +1,5 @@
-//! Time as a value. `Instant` is monotonic and orders what one node does; `Stamp` is wall-clock time and decides expiry.
+//! Time as a value. `Instant` is monotonic time, which orders the events of one node. `Stamp` is a wall-clock
+//! timestamp, which decides expiry.
 
 use std::fmt;
 use std::time::Duration;
@@ -27,7 +28,8 @@ impl Instant {
     }
 }
 
-/// Milliseconds since the Unix epoch. In a log it never falls: an entry's stamp is the larger of its predecessor's and the leader's clock.
+/// A timestamp in milliseconds since the Unix epoch. Within a log it never decreases: an entry's timestamp is
+/// the larger of its predecessor's timestamp and the leader's clock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Hash)]
 pub struct Stamp(pub u64);
 

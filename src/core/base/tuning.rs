@@ -1,4 +1,4 @@
-//! [`Tuning`]: what the data plane measures of one group for adaptation, and the settings that it gets back.
+//! [`Tuning`]: the measurements that the data plane takes of one group, and the settings that the adaptation thread chooses from them.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize};
@@ -11,19 +11,19 @@ pub struct Tuning {
     pub routes_reads: bool,
     /// Commands that were sent and need the leader.
     pub commands: AtomicU64,
-    /// Reads that were sent and need none.
+    /// Reads that were sent and do not need the leader.
     pub stale_reads: AtomicU64,
     /// Commands of write batches that were answered.
     pub writes: AtomicU64,
-    /// Their bytes.
+    /// The bytes of the answered write batches.
     pub write_bytes: AtomicU64,
-    /// The sum of their latencies.
+    /// The sum of the latencies of the answered write commands, in microseconds.
     pub write_us: AtomicU64,
-    /// The bits of the primaries whose views have failed.
+    /// A bit mask of the primaries whose views have failed.
     pub failed_primaries: AtomicU64,
-    /// The bits of the replicas that have left a routed read unanswered.
+    /// A bit mask of the replicas that have left a routed read unanswered.
     pub failed_replicas: AtomicU64,
-    /// The position of the batch setting among those of the bandit.
+    /// The index of the batching setting that the multi-armed bandit has chosen.
     pub batching: AtomicUsize,
     /// The election or view-change timeout; 0 for the configured one.
     pub timeout_ms: AtomicU64,
@@ -32,12 +32,12 @@ pub struct Tuning {
 }
 
 impl Tuning {
-    /// A batch has left a front end.
+    /// Counts the commands of a batch that a front end has sent.
     pub fn count_sent(&self, commands: u32, is_stale: bool) {
         (if is_stale { &self.stale_reads } else { &self.commands }).fetch_add(commands.into(), Relaxed);
     }
 
-    /// A write batch was answered.
+    /// Counts a write batch that was answered.
     pub fn count_answered(&self, commands: u32, bytes: usize, latency: Duration) {
         self.writes.fetch_add(commands.into(), Relaxed);
         self.write_bytes.fetch_add(bytes as u64, Relaxed);

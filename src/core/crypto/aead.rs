@@ -2,7 +2,7 @@
 
 use ring::aead::{Algorithm, LessSafeKey, UnboundKey};
 
-/// A key schedule of ring. Keep it in a `Box`, because a move leaves a copy behind.
+/// A key schedule of the `ring` crate. Keep it in a `Box`, because a move leaves a copy behind.
 pub struct ExpandedKey(LessSafeKey);
 
 impl ExpandedKey {
@@ -21,7 +21,8 @@ impl std::ops::Deref for ExpandedKey {
 }
 
 impl Drop for ExpandedKey {
-    /// ring does not erase its key schedule, so that of an all-zero key replaces it.
+    /// The `ring` crate does not erase its key schedule, so this overwrites it with the schedule of an
+    /// all-zero key.
     fn drop(&mut self) {
         let algorithm = self.algorithm();
         self.0 = expand(algorithm, &[0; 32][..algorithm.key_len()]);

@@ -2,7 +2,8 @@
 
 use super::{Keyring, Signature, Signed, VerifyingKey};
 
-/// That a key has signed a message. Only [`Keyring::check`] makes one, by looking; it has no encoding, so nobody can send one.
+/// Proof that a key has signed a message. Only [`Keyring::check`] creates one, by verifying the signature. It
+/// has no wire encoding, so a peer cannot send one.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Check {
     key: VerifyingKey,
@@ -11,26 +12,28 @@ pub struct Check {
 }
 
 impl Check {
-    /// A check that was never made, for tests.
+    /// Creates a `Check` without verifying anything, for tests.
     #[cfg(feature = "canaries")]
     pub fn assumed(key: VerifyingKey, message: [u8; 32], signature: Signature) -> Check {
         Check { key, message, signature }
     }
-    /// Whether it is about this signature, by this key.
+    /// Returns whether this check covers exactly this key, message and signature.
     pub fn shows(&self, key: VerifyingKey, message: &[u8; 32], signature: &Signature) -> bool {
         self.signature == *signature && self.message == *message && self.key == key
     }
 }
 
 impl Keyring {
-    /// Notes what holds of these, up to the first that does not. They are looked at together, which costs less, and one by one only if
-    /// something is wrong: whoever spoils one so costs twice as much at most.
+    /// Verifies the signatures, and returns a `Check` for each one before the first invalid one.
+    ///
+    /// They are verified as a batch, which is cheaper, and one by one only if the batch fails. An invalid
+    /// signature therefore at most doubles the cost.
     pub fn check(&self, signed: &[Signed]) -> Vec<Check> {
-        let all_hold = 1 < signed.len() && self.verify_all(signed);
+        let all_valid = 1 < signed.len() && self.verify_all(signed);
         let check = |&(node, message, signature): &Signed| {
             let key = self.listed(node)?;
-            let holds = all_hold || self.verify(node, &message, &signature);
-            holds.then_some(Check { key, message, signature })
+            let is_valid = all_valid || self.verify(node, &message, &signature);
+            is_valid.then_some(Check { key, message, signature })
         };
         signed.iter().map_while(check).collect()
     }
@@ -43,7 +46,7 @@ mod tests {
     use crate::crypto::SigningKey;
 
     #[test]
-    fn a_check_shows_what_was_looked_at_and_nothing_else() {
+    fn a_check_covers_only_the_verified_key_message_and_signature() {
         let keys = [1, 2].map(|n| SigningKey::from_entropy([n; 32]));
         let ring = Keyring::new(keys[0].clone(), [(NodeId(1), keys[0].public())]);
         let (message, signature) = ([5; 32], keys[0].sign(&[5; 32]));
@@ -57,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_does_not_hold_is_found_among_many() {
+    fn an_invalid_signature_is_found_in_a_batch() {
         let keys = [1, 2, 3].map(|n| SigningKey::from_entropy([n; 32]));
         let ring = Keyring::checking((0..).map(NodeId).zip(keys.iter().map(SigningKey::public)));
         let sign = |n: u8| (NodeId(n % 3), [n; 32], keys[usize::from(n % 3)].sign(&[n; 32]));
@@ -68,7 +71,7 @@ mod tests {
             signed[bad].1[0] ^= 1;
             assert_eq!(ring.check(&signed).len(), bad);
         }
-        // Two faults whose plain sum is none.
+        // Two errors that would cancel out in an unweighted sum.
         let mut signed = signed;
         (signed[4].2.0[32], signed[7].2.0[32]) = (signed[4].2.0[32] + 1, signed[7].2.0[32] - 1);
         assert_eq!(ring.check(&signed).len(), 4);

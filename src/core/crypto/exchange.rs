@@ -23,11 +23,12 @@ pub struct Exchange {
     cosigner: Arc<Cosigner>,
     transcript: blake3::Hasher,
     entropy: KeySeed,
-    /// The dialer's ephemeral key, once it has made its share.
+    /// The dialer's ephemeral key, once the dialer has made its share.
     ephemeral: Option<Box<DecapsulationKey>>,
-    /// The acceptor's answer, once it has taken the dialer's share.
+    /// The acceptor's ML-KEM ciphertext, once it has received the dialer's share.
     ciphertext: Vec<u8>,
-    /// The digest of the peer's ML-DSA key and the shared secret, once the peer's share is taken.
+    /// The digest of the peer's ML-DSA key, and the shared secret. Set once the peer's share has been
+    /// received.
     agreed: Option<([u8; 32], KeySeed)>,
 }
 
@@ -50,7 +51,7 @@ impl Exchange {
     pub fn record(&mut self, message: &[u8]) {
         self.transcript.update(&(message.len() as u64).to_le_bytes()).update(message);
     }
-    /// This side's share. The acceptor must have taken the dialer's.
+    /// Returns this side's share. The acceptor must have received the dialer's share first.
     pub fn share(&mut self) -> Vec<u8> {
         let mut share = self.cosigner.key_digest().to_vec();
         if self.side == Side::Dialer {
@@ -66,7 +67,7 @@ impl Exchange {
         self.record(&share);
         share
     }
-    /// Takes the peer's share. `None` if it is malformed, or the second one.
+    /// Processes the peer's share. Returns `None` if it is malformed, or if the peer has already sent one.
     pub fn take_share(&mut self, share: &[u8]) -> Option<()> {
         let (key_digest, rest) = share.split_first_chunk().filter(|_| !self.has_share())?;
         let secret = if self.side == Side::Dialer {
@@ -81,7 +82,7 @@ impl Exchange {
         self.record(share);
         Some(())
     }
-    /// Whether the peer's share has been taken.
+    /// Returns whether the peer's share has been received.
     pub fn has_share(&self) -> bool {
         self.agreed.is_some()
     }

@@ -42,13 +42,11 @@ pub struct Cosignature(Bytes);
 /// An Ed25519 signature and, in a post-quantum cluster, a cosignature of the same message.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct HybridSignature {
-    /// The Ed25519 signature.
     pub classical: Signature,
-    /// The ML-DSA signature.
     pub cosignature: Cosignature,
 }
 
-/// Whose fingerprint it is, which decides the kind of the classical key in it.
+/// The kind of owner of a fingerprint, which determines the type of its classical key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Holder {
     /// A node or a native client, with its X25519 link key.
@@ -60,7 +58,7 @@ pub(super) enum Holder {
 /// A private ML-DSA key, bound to a classical key.
 pub(super) struct Cosigner {
     key: ml_dsa::SigningKey<MlDsa65>,
-    /// The beginning of every cosignature.
+    /// The classical and the ML-DSA public key, with which every cosignature begins.
     public_keys: Vec<u8>,
     pub holder: Holder,
     pub fingerprint: [u8; 32],
@@ -78,24 +76,23 @@ impl Cosignature {
     pub fn from_bytes(bytes: &[u8]) -> Option<Cosignature> {
         [0, COSIGNATURE_BYTES].contains(&bytes.len()).then(|| Cosignature(Bytes::copy_from_slice(bytes)))
     }
-    /// Reads cosignatures that follow each other.
+    /// Parses a concatenation of cosignatures.
     pub(crate) fn list(bytes: &[u8]) -> Option<Vec<Cosignature>> {
         bytes.chunks(COSIGNATURE_BYTES).map(Cosignature::from_bytes).collect()
     }
-    /// Its encoding.
     pub fn bytes(&self) -> &[u8] {
         &self.0
     }
-    /// The same as the body of a message.
+    /// Returns the encoded cosignature as a message body.
     pub(crate) fn body(&self) -> Body {
         Body::new(self.0.clone())
     }
-    /// Whether it is [`Cosignature::NONE`].
     pub fn is_none(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The classical key in it, if the holder of the fingerprint `listed` has signed `message`.
+    /// Verifies that the owner of the fingerprint `listed` has signed `message`. If so, returns the classical
+    /// public key that the cosignature carries.
     pub(super) fn verify(&self, holder: Holder, listed: &[u8; 32], message: &[u8]) -> Option<[u8; 32]> {
         let (public_keys, signature) = self.0.split_at_checked(PUBLIC_KEYS_BYTES)?;
         let (classical, key) = public_keys.split_first_chunk::<32>()?;
@@ -200,7 +197,8 @@ fn key_digest(key: &[u8]) -> [u8; 32] {
     blake3::derive_key("quorate v1 ml-dsa public key", key)
 }
 
-/// The first hash of a sequence that is not an Ed25519 point. Half of all values are not.
+/// Computes the fingerprint: the first value from a hash stream that, with the marker, is not an Ed25519
+/// point. Half of all values qualify.
 pub(super) fn fingerprint(holder: Holder, classical: &[u8; 32], key_digest: &[u8; 32]) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new_derive_key("quorate v1 hybrid key fingerprint");
     let mut sequence = hasher.update(&[holder as u8]).update(classical).update(key_digest).finalize_xof();
@@ -230,11 +228,11 @@ pub fn slot_owner(id: NodeId) -> NodeId {
 }
 
 impl PublicKey {
-    /// Whether it is the fingerprint of an X25519 and an ML-DSA key.
+    /// Returns whether this is the fingerprint of an X25519 and an ML-DSA key.
     pub fn is_post_quantum(&self) -> bool {
         is_fingerprint(&self.0)
     }
-    /// The entry for a list of signing keys, if this is the fingerprint of `member`.
+    /// Returns the entry for `member` in a list of signing keys, if this key is a fingerprint.
     pub fn identity_entry(&self, member: NodeId) -> Option<(NodeId, VerifyingKey)> {
         self.is_post_quantum().then(|| (identity_slot(member), VerifyingKey(self.0)))
     }
@@ -260,7 +258,7 @@ impl SigningKey {
 }
 
 impl Fingerprints {
-    /// Picks them from a list of signing keys.
+    /// Collects the fingerprints from a list of signing keys.
     pub fn of(listed: &[(NodeId, VerifyingKey)]) -> Fingerprints {
         let fingerprints = listed.iter().filter(|(_, key)| key.is_post_quantum());
         Fingerprints(fingerprints.map(|(id, key)| (slot_owner(*id), key.0)).collect())
@@ -294,7 +292,7 @@ impl Keyring {
         let classical = cosignature.verify(Holder::Operator, listed, message).map(VerifyingKey);
         classical.is_some_and(|key| Keyring::checking([(node, key)]).verify(node, message, signature))
     }
-    /// The same as [`Keyring::verify_both`].
+    /// Like [`Keyring::verify_both`], with both signatures in one value.
     pub fn verify_hybrid(&self, node: NodeId, message: &[u8], signature: &HybridSignature) -> bool {
         self.verify_both(node, message, &signature.classical, &signature.cosignature)
     }
@@ -303,7 +301,7 @@ impl Keyring {
         let cosignature = self.cosigner().map_or(Cosignature::NONE, |cosigner| cosigner.sign(message));
         (self.sign(message), cosignature)
     }
-    /// The same as one value.
+    /// Like `sign_both`, with both signatures in one value.
     pub fn sign_hybrid(&self, message: &[u8]) -> HybridSignature {
         let (classical, cosignature) = self.sign_both(message);
         HybridSignature { classical, cosignature }
@@ -373,7 +371,7 @@ mod tests {
         assert_eq!(SecretKey::generate([1; 32], false).public(), SecretKey::from_entropy([1; 32]).public());
     }
 
-    /// Configurations and logs hold these values.
+    /// Configuration files and logs store these values, so their encoding must not change.
     #[test]
     fn fingerprints_and_cosignatures_keep_their_encoding() {
         let (secret, operator) = (node(1), SigningKey::generate_operator([1; 32], true));

@@ -3,7 +3,8 @@
 use super::{HexError, read_hex, write_hex};
 use std::fmt;
 
-/// Names a cluster. Drawn once by `quorate init`, the same on every member, in every superblock and handshake.
+/// The id of a cluster. `quorate init` generates it once. It is the same on all members, and is part of every
+/// superblock and handshake.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Hash)]
 pub struct ClusterId(pub [u8; 16]);
 
@@ -24,12 +25,12 @@ impl fmt::Debug for ClusterId {
     }
 }
 
-/// A digest of the settings that must be equal on every member and never change in place.
+/// A digest of the settings that must be equal on every member and cannot be changed in an existing cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Hash)]
 pub struct Fingerprint(pub [u8; 32]);
 
 impl Fingerprint {
-    /// Digests the settings, written one after another in a fixed form.
+    /// Hashes the settings, which the caller has concatenated in a canonical form.
     pub fn of(settings: &[u8]) -> Fingerprint {
         Fingerprint(blake3::derive_key("quorate v1 configuration fingerprint", settings))
     }
@@ -51,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_id_survives_text_and_bad_text_is_told_apart() {
+    fn a_cluster_id_round_trips_and_invalid_text_is_rejected() {
         let id = ClusterId(std::array::from_fn(|i| i as u8 * 17));
         assert_eq!(ClusterId::parse(&id.to_string()), Ok(id));
         assert_eq!(ClusterId::parse(&id.to_string().to_uppercase()), Ok(id));

@@ -11,7 +11,7 @@ use zeroize::{Zeroize, Zeroizing};
 /// A node's private key. Wiped from memory when dropped; never printed by accident.
 pub struct SecretKey(
     [u8; 32],
-    /// The signing key, if that is external.
+    /// The signing key, if it is held outside the process, such as in an HSM.
     Option<Box<SigningKey>>,
     /// The ML-DSA key, in a post-quantum cluster.
     Option<Arc<Cosigner>>,
@@ -65,12 +65,12 @@ impl SecretKey {
         if let Some(signing) = &self.1 {
             return signing.to_hex();
         }
-        // The capacity is exact, so that no half-written copy is left behind by growing.
+        // The capacity is exact, so that no reallocation leaves a partial copy of the secret behind.
         let mut text = Zeroizing::new(String::with_capacity(2 * self.0.len()));
         write_hex(&self.0, &mut *text).expect("a string takes everything");
         text
     }
-    /// The public key that belongs to it. With an ML-DSA key, this is the fingerprint of both.
+    /// Returns the matching public key. With an ML-DSA key, this is the fingerprint of both public keys.
     pub fn public(&self) -> PublicKey {
         PublicKey(self.2.as_ref().map_or_else(|| self.x25519_public(), |cosigner| cosigner.fingerprint))
     }
@@ -79,7 +79,8 @@ impl SecretKey {
         dh.set(&self.0);
         dh.pubkey().try_into().expect("X25519 keys are 32 bytes")
     }
-    /// The key that this node signs with: derived, so that a node has one secret to keep.
+    /// Returns the node's signing key. Unless it is external, it is derived from this key, so that a node has
+    /// only one secret to keep.
     pub fn signing(&self) -> SigningKey {
         let key = match &self.1 {
             Some(signing) => SigningKey::clone(signing),
@@ -117,7 +118,7 @@ impl PublicKey {
     pub fn parse(text: &str) -> Result<PublicKey, HexError> {
         read_hex(text).map(PublicKey)
     }
-    /// Sixteen digits of its hash, for messages that two operators compare.
+    /// Returns sixteen hexadecimal digits of the key's hash, for messages that operators compare.
     pub fn short(&self) -> String {
         let mut text = String::with_capacity(16);
         write_hex(&blake3::hash(&self.0).as_bytes()[..8], &mut text).expect("a string takes everything");

@@ -6,14 +6,14 @@ use aws_lc_rs::cipher::{AES_256, EncryptingKey, EncryptionContext, UnboundCipher
 use ring::aead::{AES_256_GCM, Aad, Algorithm, CHACHA20_POLY1305, Nonce};
 use zeroize::{Zeroize, Zeroizing};
 
-/// Bytes that encryption adds to what it hides.
+/// Bytes that encryption adds to a plaintext.
 pub(crate) const CIPHER_OVERHEAD: usize = 16;
 
 /// Keys of one direction of one link, until they are renewed.
 pub struct DirectionKeys {
     mac_key: [u8; 32],
     cipher: Option<Cipher>,
-    /// The secret of the next keys. It does not reveal these or earlier ones.
+    /// The secret from which the next keys are derived. It reveals neither the current keys nor earlier ones.
     chain: Zeroizing<[u8; 32]>,
     uses_envelopes: bool,
 }
@@ -25,7 +25,7 @@ impl ContentKey {
     pub fn bytes(&self) -> &[u8] {
         &self.1[..]
     }
-    /// Whether the link has the same cipher.
+    /// Returns whether `link` uses the same cipher as this key.
     pub fn suits(&self, link: &DirectionKeys) -> bool {
         link.cipher.as_ref().is_some_and(|cipher| cipher.0.algorithm() == self.0)
     }
@@ -56,9 +56,9 @@ fn apply_keystream(key: &[u8; 32], text: &mut [u8]) {
 /// Keys of both directions of one link.
 #[derive(Debug)]
 pub struct LinkKeys {
-    /// For what this node says.
+    /// The keys for frames that this node sends.
     pub send: DirectionKeys,
-    /// For what the peer says.
+    /// The keys for frames that the peer sends.
     pub receive: DirectionKeys,
 }
 
@@ -86,14 +86,16 @@ pub fn use_envelopes(mut keys: LinkKeys) -> LinkKeys {
 }
 
 impl DirectionKeys {
-    /// Derives them from one direction's half of the handshake's split, never from the handshake hash, which is public.
+    /// Derives the keys from one direction's secret of the Noise handshake (its half of `Split()`). The
+    /// handshake hash is public, and is never used for this.
     pub fn derive(split: &[u8; 32], encrypt: bool) -> DirectionKeys {
         let mac_key = blake3::derive_key("quorate v1 peer frame tag", split);
         let key = |purpose| Zeroizing::new(blake3::derive_key(purpose, split));
         let cipher = encrypt.then(|| Cipher::new(&CHACHA20_POLY1305, key("quorate v1 peer frame cipher")));
         DirectionKeys { mac_key, cipher, chain: key("quorate v1 peer key chain"), uses_envelopes: false }
     }
-    /// The same keys for each lane, with separate successors: an urgent frame can overtake bulk frames that have older keys.
+    /// Returns a copy of these keys for each of the two frame priorities. The copies are renewed separately,
+    /// because an urgent frame can overtake bulk frames that use older keys.
     pub(crate) fn split_by_priority(self) -> [DirectionKeys; 2] {
         [0, 1].map(|priority| DirectionKeys {
             mac_key: self.mac_key,
@@ -117,7 +119,7 @@ impl DirectionKeys {
         self.cipher = self.cipher.as_ref().map(|old| Cipher::new(&AES_256_GCM, key(old)));
         self
     }
-    /// Whether frames of this direction are hidden too.
+    /// Returns whether frames in this direction are encrypted as well as authenticated.
     pub fn encrypts(&self) -> bool {
         self.cipher.is_some()
     }
@@ -155,11 +157,12 @@ impl DirectionKeys {
         let cipher = Cipher::new(self.cipher.as_ref()?.0.algorithm(), secret);
         cipher.0.open_in_place(Cipher::nonce(0), Aad::empty(), text).ok().map(drop)
     }
-    /// A tag to be made or checked.
+    /// Returns a hasher that computes or checks a MAC under this direction's key.
     pub fn mac_hasher(&self) -> MacHasher {
         MacHasher(blake3::Hasher::new_keyed(&self.mac_key))
     }
-    /// Hides `plain` into `out`, which is `CIPHER_OVERHEAD` longer. `nonce` must never be used twice. Panics without a cipher.
+    /// Encrypts `plain` into `out`, which must be `CIPHER_OVERHEAD` bytes longer. `bound` is the associated
+    /// data. `nonce` must never be used twice. Panics without a cipher.
     #[cfg(test)]
     pub(crate) fn encrypt(&self, nonce: u64, bound: &[u8], plain: &[u8], out: &mut [u8]) {
         assert_eq!(out.len(), plain.len() + CIPHER_OVERHEAD);
@@ -173,14 +176,15 @@ impl DirectionKeys {
         let sealed = cipher.0.seal_in_place_separate_tag(Cipher::nonce(nonce), Aad::from(bound), text);
         tag.copy_from_slice(sealed.expect("a frame is far below the cipher's limit").as_ref());
     }
-    /// Uncovers `hidden` into `out`, which is `CIPHER_OVERHEAD` shorter; false if it is not authentic. Panics without a cipher.
+    /// Decrypts `hidden` into `out`, which must be `CIPHER_OVERHEAD` bytes shorter. Returns false if the
+    /// ciphertext is not authentic. Panics without a cipher.
     #[cfg(test)]
     pub(crate) fn decrypt(&self, nonce: u64, bound: &[u8], hidden: &[u8], out: &mut [u8]) -> bool {
         assert_eq!(out.len() + CIPHER_OVERHEAD, hidden.len());
         let mut bytes = hidden.to_vec();
         self.decrypt_in_place(nonce, bound, &mut bytes).map(|plain| out.copy_from_slice(plain)).is_some()
     }
-    /// Like `decrypt`. Returns the plaintext, with which `bytes` then begin.
+    /// Like `decrypt`, but in place. Returns the plaintext, which is a prefix of `bytes`.
     pub(crate) fn decrypt_in_place<'a>(
         &self,
         nonce: u64,
@@ -202,7 +206,7 @@ impl std::fmt::Debug for DirectionKeys {
     }
 }
 
-/// Takes bytes in; gives their tag, or compares it.
+/// Computes or checks a MAC incrementally.
 pub struct MacHasher(blake3::Hasher);
 
 impl MacHasher {
@@ -210,11 +214,11 @@ impl MacHasher {
     pub fn add(&mut self, bytes: &[u8]) {
         self.0.update(bytes);
     }
-    /// The tag of all bytes.
+    /// Returns the MAC of all bytes added.
     pub fn mac(&self) -> [u8; 32] {
         *self.0.finalize().as_bytes()
     }
-    /// Whether `link_keys` is the tag of all bytes, in constant time.
+    /// Returns whether `mac` is the MAC of all bytes added. The comparison takes constant time.
     pub(crate) fn matches(&self, mac: &[u8; 32]) -> bool {
         self.0.finalize() == *mac
     }
@@ -225,7 +229,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tag_depends_on_the_key_and_on_every_byte() {
+    fn a_mac_depends_on_the_key_and_on_every_byte() {
         let (a, b) = (DirectionKeys::derive(&[1; 32], false), DirectionKeys::derive(&[2; 32], false));
         let mac = |keys: &DirectionKeys, bytes: &[u8]| {
             let mut hasher = keys.mac_hasher();
@@ -258,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn lanes_and_renewals_keep_the_cipher() {
+    fn priorities_and_renewals_keep_the_cipher() {
         let chacha = || DirectionKeys::derive(&[1; 32], true);
         let later = |keys: DirectionKeys| keys.split_by_priority()[1].renewed().renewed();
         let (mut sealed, mut plain) = ([0; 5 + CIPHER_OVERHEAD], [0; 5]);
@@ -269,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn hidden_bytes_come_back_only_with_their_key_nonce_and_binding() {
+    fn decryption_needs_the_same_key_nonce_and_associated_data() {
         let (a, b) = (DirectionKeys::derive(&[1; 32], true), DirectionKeys::derive(&[2; 32], true));
         let mut hidden = [0; 5 + CIPHER_OVERHEAD];
         a.encrypt(9, b"head", b"bytes", &mut hidden);

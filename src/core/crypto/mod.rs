@@ -34,18 +34,18 @@ use thiserror::Error;
 /// Why a key or id in a file cannot be read.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum HexError {
-    /// Too short or too long.
+    /// The text is too short or too long.
     #[error("expected {expected} hexadecimal digits, found {found} characters")]
     Length {
-        /// Digits that are needed.
+        /// The number of digits required.
         expected: usize,
-        /// Bytes that are there.
+        /// The length of the text in bytes.
         found: usize,
     },
-    /// Something else than a digit.
+    /// A character is not a hexadecimal digit.
     #[error("character {place} is not a hexadecimal digit")]
     Digit {
-        /// Counted from 1.
+        /// The character's position, counted from 1.
         place: usize,
     },
 }

@@ -1,4 +1,5 @@
-//! The Noise handshake between two nodes: `XX` with static keys, bound to what both sides said in the clear.
+//! The Noise handshake between two nodes: the `XX` pattern with static keys. It also authenticates the
+//! plaintext hello messages that both sides sent before it.
 
 use super::keys::{PublicKey, SecretKey};
 use super::link_keys::{DirectionKeys, LinkKeys};
@@ -8,10 +9,11 @@ use snow::types::{Cipher, Dh, Hash, Random};
 use thiserror::Error;
 use zeroize::Zeroizing;
 
-/// The handshake's name, which is part of what it binds.
+/// The Noise protocol name, which is hashed into the handshake.
 const PATTERN: &str = "Noise_XX_25519_ChaChaPoly_BLAKE2s";
 
-/// Largest handshake message, in bytes: two keys of 32, two tags of 16, and up to 32 of payload.
+/// Bytes of the largest handshake message: two keys of 32, two authentication tags of 16, and up to 32 of
+/// payload.
 pub const NOISE_MAX: usize = 128;
 /// From feature level 4 on, a message also has an incarnation and a log position for each shard.
 pub(crate) const MESSAGE_BYTES_MAX: usize = NOISE_MAX + 16 * crate::limits::CORES_MAX;
@@ -19,17 +21,18 @@ pub(crate) const MESSAGE_BYTES_MAX: usize = NOISE_MAX + 16 * crate::limits::CORE
 /// A node's role in the handshake, which decides who sends first.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Side {
-    /// Made the connection; sends messages 1 and 3.
+    /// The side that opened the connection. It sends messages 1 and 3.
     Dialer,
-    /// Took it; sends message 2.
+    /// The side that accepted the connection. It sends message 2.
     Acceptor,
 }
 
-/// The handshake failed: somebody changed what was said in the clear, or the bytes are no handshake.
+/// The handshake failed, because the plaintext hellos were altered in transit or the bytes are not a valid
+/// handshake message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 #[error("Noise handshake message {message} failed authentication: the handshake was altered in transit")]
 pub struct NoiseError {
-    /// Which of the three, from 1.
+    /// The number of the failed message, from 1 to 3.
     pub message: u8,
 }
 
@@ -41,11 +44,12 @@ pub struct Noise {
 }
 
 impl Noise {
-    /// `bound` is what both sides said in the clear; `entropy` makes the ephemeral key and must be fresh.
+    /// Begins a handshake. `bound` is the prologue: the plaintext hellos of both sides. `entropy` generates
+    /// the ephemeral key and must be fresh.
     pub fn new(side: Side, secret: &SecretKey, bound: &[u8], entropy: [u8; 32]) -> Noise {
         let builder = snow::Builder::with_resolver(
             PATTERN.parse().expect("the pattern is well formed"),
-            Box::new(Seeded(Zeroizing::new(entropy))),
+            Box::new(SeededResolver(Zeroizing::new(entropy))),
         )
         .local_private_key(secret.bytes())
         .and_then(|b| b.prologue(bound))
@@ -71,12 +75,12 @@ impl Noise {
         self.messages += 1;
         message
     }
-    /// Takes the peer's next message.
+    /// Processes the peer's next message.
     #[cfg(test)]
     pub(crate) fn read(&mut self, message: &[u8]) -> Result<(), NoiseError> {
         self.read_payload(message).map(drop)
     }
-    /// Takes the peer's next message and returns its payload.
+    /// Processes the peer's next message and returns its payload.
     pub fn read_payload(&mut self, message: &[u8]) -> Result<Vec<u8>, NoiseError> {
         self.messages += 1;
         let mut payload = [0; MESSAGE_BYTES_MAX];
@@ -98,7 +102,7 @@ impl Noise {
     pub fn finish(self, encrypt: bool) -> LinkKeys {
         self.finish_with(encrypt, |split| *split)
     }
-    /// The same, where `mix` turns each direction's half of the split into its secret.
+    /// Like `finish`, but derives each direction's keys from `mix` of that direction's Noise secret.
     pub(super) fn finish_with(mut self, encrypt: bool, mix: impl Fn(&[u8; 32]) -> [u8; 32]) -> LinkKeys {
         assert!(self.is_finished());
         let (dialer, acceptor) = self.state.dangerously_get_raw_split();
@@ -115,23 +119,23 @@ impl Noise {
     }
 }
 
-/// The library's own arithmetic with our randomness.
-struct Seeded(Zeroizing<[u8; 32]>);
+/// A resolver for `snow` that uses the library's default primitives, but takes its randomness from this seed.
+struct SeededResolver(Zeroizing<[u8; 32]>);
 
-/// Stretches the entropy that was passed in.
-struct Stretch(blake3::OutputReader);
+/// A random generator that expands the caller's entropy with BLAKE3.
+struct SeededRandom(blake3::OutputReader);
 
-impl Random for Stretch {
+impl Random for SeededRandom {
     fn try_fill_bytes(&mut self, dest: &mut [u8]) -> Result<(), snow::Error> {
         self.0.fill(dest);
         Ok(())
     }
 }
-impl CryptoResolver for Seeded {
+impl CryptoResolver for SeededResolver {
     fn resolve_rng(&self) -> Option<Box<dyn Random>> {
         let mut hasher = blake3::Hasher::new_derive_key("quorate v1 handshake randomness");
         hasher.update(&*self.0);
-        Some(Box::new(Stretch(hasher.finalize_xof())))
+        Some(Box::new(SeededRandom(hasher.finalize_xof())))
     }
     fn resolve_dh(&self, choice: &DHChoice) -> Option<Box<dyn Dh>> {
         DefaultResolver.resolve_dh(choice)
@@ -171,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn hellos_that_differ_on_the_way_end_the_handshake() {
+    fn hellos_altered_in_transit_fail_the_handshake() {
         let (mut dialer, mut acceptor) = pair(b"hellos", b"hellos, downgraded");
         acceptor.read(&dialer.write()).expect("message 1 is in the clear");
         assert_eq!(dialer.read(&acceptor.write()), Err(NoiseError { message: 2 }));

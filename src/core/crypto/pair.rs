@@ -16,7 +16,8 @@ use std::fmt;
 use std::sync::Arc;
 use zeroize::Zeroizing;
 
-/// A keyed BLAKE3 tag, truncated: it is checked once, online, so 128 bits are more than enough.
+/// A truncated keyed BLAKE3 hash. A MAC is checked once and cannot be attacked offline, so 128 bits are more
+/// than enough.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub struct Mac(pub [u8; 16]);
 
@@ -24,7 +25,8 @@ impl Mac {
     fn of(hash: &blake3::Hash) -> Mac {
         Mac(std::array::from_fn(|at| hash.as_bytes()[at]))
     }
-    /// What stands for one in a simulated world: see [`Keyring::modelled`](super::Keyring::modelled).
+    /// Computes an insecure stand-in for a MAC, for the simulator. See
+    /// [`Keyring::modelled`](super::Keyring::modelled).
     pub(super) fn modelled(from: &[u8; 32], to: &[u8; 32], message: &[u8]) -> Mac {
         let mut hasher = blake3::Hasher::new_derive_key("quorate v1 modelled mac");
         Mac::of(&hasher.update(from).update(to).update(message).finalize())
@@ -36,7 +38,8 @@ impl fmt::Debug for Mac {
     }
 }
 
-/// One [`Mac`] for each of some nodes, by node: a message that convinces each of them, whoever passes it on.
+/// One [`Mac`] of a message for each of several nodes, sorted by node. Each of them can authenticate the
+/// message, no matter who relays it.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Authenticator(Option<Arc<[(NodeId, Mac)]>>);
 
@@ -45,20 +48,20 @@ impl Authenticator {
     pub(crate) fn nodes(&self) -> NodeSet {
         self.macs().iter().map(|(node, _)| *node).collect()
     }
-    /// What is in it for this node.
+    /// Returns the MAC for `node`, if there is one.
     pub fn of(&self, node: NodeId) -> Option<&Mac> {
         self.macs().iter().find(|(to, _)| *to == node).map(|(_, mac)| mac)
     }
-    /// All of it, nodes rising.
+    /// Returns all MACs in ascending order of node id.
     pub fn macs(&self) -> &[(NodeId, Mac)] {
         self.0.as_deref().unwrap_or_default()
     }
 }
-/// Nodes must rise.
+/// The node ids must be in ascending order.
 impl FromIterator<(NodeId, Mac)> for Authenticator {
     fn from_iter<I: IntoIterator<Item = (NodeId, Mac)>>(macs: I) -> Authenticator {
         let mut macs = macs.into_iter().peekable();
-        // Most batches are signed and have none: they cost no memory.
+        // Most batches are signed and have no MACs. An empty authenticator does not allocate.
         let macs: Option<Arc<[_]>> = macs.peek().is_some().then(|| macs.collect());
         assert!(macs.as_ref().is_none_or(|macs| macs.is_sorted_by(|(one, _), (next, _)| one < next)));
         Authenticator(macs)
@@ -68,7 +71,8 @@ impl FromIterator<(NodeId, Mac)> for Authenticator {
 /// The key shared with each other node.
 pub(super) type Pairs = SortedMap<NodeId, Pair>;
 
-/// What a node shares with another one: a key for each direction, so that no word comes back as the other's.
+/// The keys that this node shares with one other node. Each direction has its own key, so a message cannot be
+/// reflected to its sender as if the other node had sent it.
 #[derive(Clone)]
 pub(super) struct Pair {
     send: Zeroizing<[u8; 32]>,
@@ -76,7 +80,7 @@ pub(super) struct Pair {
 }
 
 impl Pair {
-    /// Costs a multiplication on the curve.
+    /// Derives the keys that `own` shares with `other`. It costs one scalar multiplication on the curve.
     pub fn of(own: &SigningKey, other: &VerifyingKey) -> Option<Pair> {
         let (product, me, peer) = (own.agree(other)?, own.public().0, other.0);
         let key = |from: &[u8; 32], to: &[u8; 32]| {
@@ -88,7 +92,8 @@ impl Pair {
     pub fn mac(&self, message: &[u8]) -> Mac {
         Mac::of(&blake3::keyed_hash(&self.send, message))
     }
-    /// In constant time, so that nobody learns a tag byte by byte.
+    /// Checks a MAC from the other node. The comparison takes constant time, so an attacker cannot guess a
+    /// MAC byte by byte.
     pub fn matches(&self, message: &[u8], mac: &Mac) -> bool {
         let right = Mac::of(&blake3::keyed_hash(&self.receive, message));
         right.0.iter().zip(mac.0).fold(0, |differs, (a, b)| differs | (a ^ b)) == 0

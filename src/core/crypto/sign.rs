@@ -24,7 +24,7 @@ use zeroize::Zeroizing;
 pub struct Signature(pub [u8; 64]);
 
 impl Signature {
-    /// Stands for "not signed"; no key made it.
+    /// A placeholder that means "not signed". No key produces it.
     pub const NONE: Signature = Signature([0; 64]);
 }
 impl Default for Signature {
@@ -61,7 +61,8 @@ impl SigningKey {
         let [classical, seed] = hybrid::seeds(&entropy);
         SigningKey::from_entropy(*classical).with_operator_seed(&seed)
     }
-    /// Makes it an operator's post-quantum key. The ML-DSA seed must not follow from the classical key.
+    /// Adds an ML-DSA key, which makes this an operator's post-quantum key. The ML-DSA seed must not be
+    /// derivable from the classical key.
     #[must_use]
     pub fn with_operator_seed(self, seed: &[u8; 32]) -> SigningKey {
         let cosigner = Cosigner::new(Holder::Operator, self.ed25519_public().0, seed);
@@ -98,12 +99,13 @@ impl SigningKey {
         if let Some(signer) = &self.external {
             return Zeroizing::new(signer.reference());
         }
-        // The capacity is exact, so that no half-written copy is left behind by growing.
+        // The capacity is exact, so that no reallocation leaves a partial copy of the secret behind.
         let mut text = Zeroizing::new(String::with_capacity(64));
         write_hex(self.seed(), &mut *text).expect("a string takes everything");
         text
     }
-    /// The public key that belongs to it. For an operator with an ML-DSA key, this is the fingerprint of both.
+    /// Returns the matching public key. For an operator with an ML-DSA key, this is the fingerprint of both
+    /// public keys.
     pub fn public(&self) -> VerifyingKey {
         let of_operator = self.cosigner().filter(|cosigner| cosigner.holder == Holder::Operator);
         of_operator.map_or_else(|| self.ed25519_public(), |cosigner| VerifyingKey(cosigner.fingerprint))
@@ -137,7 +139,8 @@ impl fmt::Debug for SigningKey {
     }
 }
 
-/// A node's public signing key, as every member's configuration lists it. The default is nobody's: no signature holds by it.
+/// A node's public signing key, as every member's configuration lists it. The default value belongs to
+/// nobody, and no signature verifies under it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct VerifyingKey(pub [u8; 32]);
 
@@ -146,7 +149,7 @@ impl VerifyingKey {
     pub fn parse(text: &str) -> Result<VerifyingKey, HexError> {
         read_hex(text).map(VerifyingKey)
     }
-    /// Whether it is a point of the curve that a signature can be checked against.
+    /// Returns whether the key is a curve point against which a signature can be checked.
     pub fn is_valid(&self) -> bool {
         ed25519_dalek::VerifyingKey::from_bytes(&self.0).is_ok_and(|key| !key.is_weak())
     }
@@ -162,10 +165,10 @@ impl fmt::Debug for VerifyingKey {
     }
 }
 
-/// Who signed what, and the signature.
+/// A signer, the digest that it signed, and the signature.
 pub type Signed = (NodeId, [u8; 32], Signature);
 
-/// The signing keys of a group: the own one whole, the others' public halves.
+/// The signing keys of a group: this node's private key, and the public keys of the members.
 #[derive(Clone)]
 pub struct Keyring(Keys, Fingerprints, Vec<NodeSet>);
 
@@ -173,11 +176,12 @@ pub struct Keyring(Keys, Fingerprints, Vec<NodeSet>);
 enum Keys {
     Real {
         own: Box<SigningKey>,
-        /// Others that this node holds: what it signs with in another epoch.
+        /// Further private keys of this node, with which it signs in other epochs.
         spare: Vec<SigningKey>,
-        /// Decompressed once, which is a third of the cost of a check.
+        /// The members' public keys. They are decompressed once here, which saves a third of the cost of each
+        /// verification.
         others: SortedMap<NodeId, VerificationKey>,
-        /// What the own key shares with each of them.
+        /// The MAC keys that this node shares with each member.
         pairs: Pairs,
     },
     /// Stand-in keys, created by [`Keyring::modelled`].
@@ -185,7 +189,7 @@ enum Keys {
 }
 
 impl Keyring {
-    /// Keys that are not valid are left out: nothing signed with them is believed.
+    /// Creates a key ring. Invalid public keys are left out, so no signature verifies under them.
     pub fn new(own: SigningKey, members: impl IntoIterator<Item = (NodeId, VerifyingKey)>) -> Keyring {
         let members: Vec<_> = members.into_iter().collect();
         let others = members.iter().copied().filter_map(decompressed).collect();
@@ -196,7 +200,7 @@ impl Keyring {
             Vec::new(),
         )
     }
-    /// For whoever only checks, and signs nothing.
+    /// Creates a key ring that only verifies signatures and is never used to sign.
     pub fn checking(members: impl IntoIterator<Item = (NodeId, VerifyingKey)>) -> Keyring {
         let own = Box::new(SigningKey::from_entropy([0; 32]));
         let members: Vec<_> = members.into_iter().collect();
@@ -217,7 +221,8 @@ impl Keyring {
             Keys::Modelled { .. } => None,
         }
     }
-    /// Holds another private key too, to sign with where the own public key is the one that belongs to it.
+    /// Adds a spare private key. `renewed` switches to it when the membership lists its public key for this
+    /// node.
     #[must_use]
     pub fn with_spare(mut self, key: SigningKey) -> Keyring {
         if let Keys::Real { spare, .. } = &mut self.0 {
@@ -225,8 +230,9 @@ impl Keyring {
         }
         self
     }
-    /// The same ring with these keys in the place of all others: nothing that only an earlier key has signed is believed any more. It signs
-    /// with the key that is listed for `me`, if that is here.
+    /// Returns a copy whose public keys are replaced by `now`, so that signatures under earlier keys no
+    /// longer verify. The copy signs with the key that is listed for `me`, if this ring holds its private
+    /// key.
     #[must_use]
     pub fn renewed(&self, me: NodeId, now: impl IntoIterator<Item = (NodeId, VerifyingKey)>) -> Keyring {
         let now: Vec<_> = now.into_iter().collect();
@@ -250,14 +256,17 @@ impl Keyring {
         }
         ring
     }
-    /// Keys of a simulated world, in which most of the time would go into signatures: a hash of signer and message stands for one. Only
-    /// the simulator makes such a ring, and there only its owner signs with it; anybody else who runs code could (`tests/tidy`).
+    /// Creates a key ring for the simulator, where real signatures would take most of the run time. A hash of
+    /// the signer and the message stands in for a signature.
+    ///
+    /// Any code could forge such a signature. Only the simulator and tests may create this kind of ring, and
+    /// there only the ring's owner signs with it.
     pub fn modelled(me: NodeId, members: NodeSet) -> Keyring {
         let key = |node| (node, modelled_key(node, 0));
         let members = members.iter().map(key).collect();
         Keyring(Keys::Modelled { me, own: modelled_key(me, 0), members }, Fingerprints::default(), Vec::new())
     }
-    /// As `modelled`, with a key also for one that is no node.
+    /// Adds a stand-in key to a `modelled` ring, for an id that is not a node.
     #[must_use]
     pub fn with_modelled(mut self, id: NodeId) -> Keyring {
         if let Keys::Modelled { me, own, members } = &mut self.0 {
@@ -273,7 +282,8 @@ impl Keyring {
             Keys::Modelled { own, .. } => modelled(own, message),
         }
     }
-    /// What convinces `to`, and nobody else, that this node says `message`. `None` if it shares no key with it.
+    /// Returns a MAC that proves to `to`, and to nobody else, that this node sent `message`. Returns `None`
+    /// if the two share no key.
     pub fn mac(&self, to: NodeId, message: &[u8]) -> Option<Mac> {
         match &self.0 {
             Keys::Real { pairs, .. } => pairs.get(&to).map(|pair| pair.mac(message)),
@@ -282,11 +292,12 @@ impl Keyring {
             }
         }
     }
-    /// What convinces each of these nodes, which rise, that this node says `message`. Those with whom it shares no key are left out.
+    /// Returns a MAC of `message` for each node in `to`, which must be in ascending order. Nodes that share
+    /// no key with this one are left out.
     pub fn authenticator(&self, to: &[NodeId], message: &[u8]) -> Authenticator {
         to.iter().filter_map(|to| self.mac(*to, message).map(|mac| (*to, mac))).collect()
     }
-    /// Whether `from` says `message` to this node.
+    /// Returns whether `mac` proves that `from` sent `message` to this node.
     pub fn is_from(&self, from: NodeId, message: &[u8], mac: &Mac) -> bool {
         match &self.0 {
             Keys::Real { pairs, .. } => pairs.get(&from).is_some_and(|pair| pair.matches(message, mac)),
@@ -309,21 +320,22 @@ impl Keyring {
         hasher.update(&own.min(*other).0).update(&own.max(*other).0);
         Some(Zeroizing::new(*hasher.finalize().as_bytes()))
     }
-    /// The public key by which `node` is believed.
+    /// Returns the public key against which the signatures of `node` are verified.
     pub fn listed(&self, node: NodeId) -> Option<VerifyingKey> {
         match &self.0 {
             Keys::Real { others, .. } => others.get(&node).map(|key| VerifyingKey((*key).into())),
             Keys::Modelled { members, .. } => members.get(&node).copied(),
         }
     }
-    /// Whether anything that `node` signs could be believed.
+    /// Returns whether the ring has a public key for `node`.
     pub fn knows(&self, node: NodeId) -> bool {
         match &self.0 {
             Keys::Real { others, .. } => others.contains_key(&node),
             Keys::Modelled { members, .. } => members.contains_key(&node),
         }
     }
-    /// Whether `node` signed `message`. Keys of small order are not in the ring; an R of small order is the key's owner's own affair.
+    /// Returns whether `node` signed `message`. The ring holds no keys of small order. A signature whose
+    /// point R has small order is accepted, because only the key's owner can make one.
     pub fn verify(&self, node: NodeId, message: &[u8], signature: &Signature) -> bool {
         self.is_signed_for(node, |signer| self.verify_own(signer, message, signature))
     }
@@ -351,8 +363,9 @@ impl Keyring {
             }
         }
     }
-    /// Whether all of these hold, by one equation for all: a sum with random coefficients, in which no fault cancels another one. They are
-    /// drawn from all that is looked at, so no signer foresees them.
+    /// Returns whether all signatures are valid, using batch verification. It checks one sum with random
+    /// coefficients, so that errors cannot cancel out. The coefficients are derived from all keys, messages
+    /// and signatures, so no signer can predict them.
     pub fn verify_all(&self, signed: &[Signed]) -> bool {
         let Keys::Real { others, .. } = &self.0 else {
             return signed.iter().all(|(node, message, signature)| self.verify(*node, message, signature));
@@ -391,7 +404,7 @@ fn decompressed((id, key): (NodeId, VerifyingKey)) -> Option<(NodeId, Verificati
     key.is_valid().then_some((id, decompressed))
 }
 
-/// Bytes that follow from a seed.
+/// A deterministic random generator for the coefficients of batch verification.
 struct Coefficients(blake3::OutputReader);
 
 impl TryCryptoRng for Coefficients {}
@@ -410,7 +423,8 @@ impl TryRng for Coefficients {
     }
 }
 
-/// The key number `generation` of a node, in a simulated world: see [`Keyring::modelled`].
+/// Returns the stand-in public key of `node` after `generation` rotations, for the simulator. See
+/// [`Keyring::modelled`].
 pub fn modelled_key(node: NodeId, generation: u8) -> VerifyingKey {
     VerifyingKey(std::array::from_fn(|at| if at == 0 { node.0 } else { generation }))
 }
@@ -424,7 +438,7 @@ fn modelled(key: &VerifyingKey, message: &[u8]) -> Signature {
     Signature(signature)
 }
 
-/// Stands for the operator where batches name the node that they are from. No member and no native client has this id.
+/// The pseudo node id that marks a batch as coming from the operator. No member or native client has this id.
 pub const OPERATOR: NodeId = NodeId(u8::MAX);
 
 #[cfg(test)]
@@ -445,9 +459,10 @@ mod tests {
         assert!(text.ends_with("085ac1e43e15996e458f3613d0f11d8c387b2eaeb4302aeeb00d291612bb0c00"));
     }
 
-    /// Vector 4 of "Taming the many EdDSAs": key and R have a part of small order, which only the cofactor takes away.
+    /// Vector 4 of "Taming the many EdDSAs": the key and R have a small-order component, which only
+    /// multiplying by the cofactor removes.
     #[test]
-    fn what_holds_by_the_cofactor_alone_holds_singly_and_among_others() {
+    fn single_and_batch_verification_agree_on_a_signature_that_needs_the_cofactor() {
         let key = "cdb267ce40c5cd45306fa5d2f29731459387dbf9eb933b7bd5aed9a765b88d4d";
         let key = VerifyingKey::parse(key).expect("digits");
         let message = "e47d62c63f830dc7a6851a0b1f33ae4bb2f507fb6cffec4011eaccd55b53f56c";
@@ -486,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mac_convinces_only_whom_it_is_for_and_only_of_its_maker() {
+    fn a_mac_verifies_only_for_its_sender_and_receiver() {
         let keys: Vec<SigningKey> = (1..=3).map(|n| SigningKey::from_entropy([n; 32])).collect();
         let publics = || (1..).map(NodeId).zip(keys.iter().map(SigningKey::public));
         let members = publics().map(|(node, _)| node).collect();
@@ -524,7 +539,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewed_ring_signs_with_its_new_key_and_believes_no_earlier_one() {
+    fn a_renewed_ring_signs_with_its_new_key_and_rejects_earlier_keys() {
         let keys: Vec<SigningKey> = (1..=4).map(|n| SigningKey::from_entropy([n; 32])).collect();
         let (me, peer) = (NodeId(1), NodeId(2));
         let publics = [(me, keys[0].public()), (peer, keys[1].public())];
@@ -545,7 +560,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_survive_text_and_a_weak_one_is_told() {
+    fn keys_round_trip_and_a_weak_key_is_detected() {
         let key = SigningKey::from_entropy([7; 32]);
         assert_eq!(SigningKey::parse(&key.to_hex()).expect("digits").public(), key.public());
         assert_eq!(VerifyingKey::parse(&key.public().to_string()), Ok(key.public()));

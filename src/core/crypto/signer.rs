@@ -9,7 +9,6 @@ use zeroize::Zeroizing;
 /// A protocol core cannot fail, and an invalid signature would end up in its log and its certificates. So while the device fails, these
 /// methods must wait for it or end the process.
 pub trait Signer: Send + Sync + RefUnwindSafe {
-    /// The public key.
     fn public(&self) -> VerifyingKey;
     /// Signs `message` (RFC 8032).
     fn sign(&self, message: &[u8]) -> Signature;

@@ -1,4 +1,8 @@
 //! The [`Applier`]: applies a group's committed entries to its state machine, each batch at most once.
+//!
+//! A batch's *origin* is the front end and incarnation that submitted it. The *session table* records the
+//! last applied sequence number of each origin. An *era* is the period in which a group runs one protocol,
+//! and it ends at its *stop slot*.
 
 use super::era::{self, EraState};
 use super::level::Genesis;
@@ -39,7 +43,7 @@ pub struct Applier<M> {
     digesting: Option<Slot>,
 }
 
-/// See [`Applier::position`].
+/// The state that [`Applier::position`] saves, so that an entry can be undone.
 pub struct Position {
     applied: Slot,
     term: Term,
@@ -95,7 +99,8 @@ impl<M: StateMachine> Applier<M> {
         self
     }
 
-    /// Makes the initial state that of `slot`.
+    /// Declares the initial state to be the state at `slot`, so that the first entry applied is the one after
+    /// it.
     pub fn skip_to(&mut self, slot: Slot, term: Term) {
         assert_eq!(self.applied, Slot::ZERO, "no entry has been applied");
         self.applied = slot;
@@ -134,15 +139,14 @@ impl<M: StateMachine> Applier<M> {
         }
     }
 
-    /// The group whose entries are applied.
     pub fn group(&self) -> GroupId {
         self.group
     }
-    /// The last applied slot.
+    /// Returns the last applied slot.
     pub fn applied(&self) -> Slot {
         self.applied
     }
-    /// The log's time at that slot.
+    /// Returns the log's time at the last applied slot.
     pub fn timestamp(&self) -> Stamp {
         self.now
     }
@@ -150,7 +154,7 @@ impl<M: StateMachine> Applier<M> {
     pub fn level(&self) -> u64 {
         self.level
     }
-    /// The era of the state, and whether its log is sealed.
+    /// Returns the current era, with its stop slot if it has ended.
     #[inline]
     pub fn era(&self) -> EraState {
         self.era
@@ -169,7 +173,6 @@ impl<M: StateMachine> Applier<M> {
     pub fn sessions(&self) -> &Sessions {
         &self.sessions
     }
-    /// The state machine.
     pub fn machine(&self) -> &M {
         &self.machine
     }
@@ -216,7 +219,8 @@ impl<M: StateMachine> Applier<M> {
         admission
     }
 
-    /// What `apply` changes for an entry of this origin before the machine has finished with it.
+    /// Saves the applier's state that `apply` changes for an entry from `origin` before the machine returns.
+    /// `rewind` restores it.
     pub fn position(&self, origin: Origin) -> Position {
         Position {
             applied: self.applied,
@@ -226,7 +230,8 @@ impl<M: StateMachine> Applier<M> {
             session: self.sessions.session(origin),
         }
     }
-    /// The machine has unwound out of `apply`, and undoes its own part.
+    /// Restores a saved position after the machine has unwound out of `apply`. The machine undoes its own
+    /// changes.
     pub fn rewind(&mut self, to: Position) {
         self.applied = to.applied;
         self.term = to.term;
@@ -253,13 +258,13 @@ impl<M: StateMachine> Applier<M> {
     #[cold]
     fn count_era_votes(&mut self) {
         let members = self.sessions.members().now().map_or(self.genesis.members, |(_, now)| now.nodes());
-        if self.era.stop_slot.is_none() && self.era.is_outvoted(&self.sessions, members) {
+        if self.era.stop_slot.is_none() && self.era.has_majority_for_next(&self.sessions, members) {
             self.era = EraState { stop_slot: Some(self.applied), ..self.era }.record(&mut self.sessions);
         }
     }
 
-    /// Makes a sealed state the one from which the next era begins, at `base`. The sessions stay, so a batch that is submitted again
-    /// takes effect once. No snapshot or digest may be in progress.
+    /// Begins the next era at slot `base`, from the state at the stop slot. The sessions are kept, so a batch
+    /// that is submitted again takes effect only once. No snapshot or digest may be in progress.
     pub fn begin_era(&mut self, base: Slot, term: Term, membership: Membership) {
         assert!(self.era.stop_slot.is_some() && self.digesting.is_none());
         self.finish_work();
@@ -296,7 +301,8 @@ impl<M: StateMachine> Applier<M> {
             && level::CAPACITY <= self.level
         {
             if marker == Marker::Purge {
-                // A host can undo the machine's part if that fails, but could not bring the replies back.
+                // Purge first: if that fails, the caller can undo the machine's changes, but it could not
+                // restore the dropped replies.
                 self.machine.purge();
                 self.sessions.drop_replies();
             }

@@ -1,30 +1,34 @@
-//! The rule by which a group's log is sealed, so that another protocol can continue from its state.
+//! Decides where a group's log stops, so that another protocol can continue from its state.
 //!
-//! An *era* is the time in which a group runs one protocol. A member votes for the next era once its catalog asks for it. The vote that
-//! completes a majority is the *seal*: later entries of that log change nothing. A majority holds a correct member, so Byzantine members
-//! cannot seal a log on their own.
+//! An *era* is the period in which a group runs one protocol. A member votes for the next era once its
+//! catalog asks for it. The slot of the vote that completes a majority is the *stop slot*: later entries of
+//! that log change nothing. A majority includes a correct member, so Byzantine members cannot stop a log on
+//! their own.
 //!
-//! Like those for a feature level, the votes are empty batches in a lane of their own, and rows of the session table. The era is a row
-//! too, under the operator's id, so snapshots and digests cover it.
+//! Like votes for a feature level, these votes are empty batches with a reserved value of `Origin::lane`, and
+//! are stored as rows of the session table. The era itself is a row too, under the operator's id, so
+//! snapshots and digests cover it.
 
 use super::sessions::Sessions;
 use crate::base::{NodeId, NodeSet, Origin, Slot};
 use crate::crypto::sign::OPERATOR;
 use crate::wire::Batch;
 
-/// The lane of the votes. Their incarnation field holds the era.
+/// The value of `Origin::lane` that marks an era vote. The vote's incarnation field (`boot`) holds the era's
+/// number.
 pub const LANE: u8 = 253;
-/// The least distance from a seal to the start of the next era. A sealed log still grows until its core stops, and must stay below.
+/// The minimum distance from a stop slot to the first slot of the next era. A stopped log still grows until
+/// its protocol core is shut down, and must not reach the next era's slots.
 pub const GAP: u64 = 1 << 36;
 
-/// What a state says about its era.
+/// The era of a replicated state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct EraState {
-    /// The number of switches that lead to it.
+    /// The number of protocol switches before this era.
     pub number: u32,
-    /// The slot of the state from which the era began. It reads zero again once the era is sealed.
+    /// The slot of the state from which the era began. It is reset to zero once the era has a stop slot.
     pub base: Slot,
-    /// The slot of the seal.
+    /// The slot at which the era ended, if it has.
     pub stop_slot: Option<Slot>,
 }
 
@@ -50,7 +54,7 @@ impl EraState {
         }
     }
 
-    /// Writes the row, and returns the state that it stands for.
+    /// Stores this era in the session table, and returns it as read back from there.
     pub(super) fn record(self, sessions: &mut Sessions) -> EraState {
         let boot = 2 * u64::from(self.number) + u64::from(self.stop_slot.is_some());
         let slot = self.stop_slot.unwrap_or(self.base).0;
@@ -59,7 +63,7 @@ impl EraState {
     }
 
     /// Whether a majority of `members` has voted for the next era.
-    pub(super) fn is_outvoted(self, sessions: &Sessions, members: NodeSet) -> bool {
+    pub(super) fn has_majority_for_next(self, sessions: &Sessions, members: NodeSet) -> bool {
         let has_voted = |member: &NodeId| 0 < sessions.last(vote(*member, self.number + 1).origin);
         members.len() < 2 * members.iter().filter(has_voted).count()
     }

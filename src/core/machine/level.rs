@@ -1,11 +1,14 @@
-//! The rule by which the replicated feature level rises.
+//! Decides when a group's replicated feature level rises. The feature level is the set of commands and
+//! formats that are enabled.
 //!
-//! Votes (`wire::level`) are rows of the session table. So is the level once it has risen, under the operator's id: it must not fall
-//! when a member joins that has not voted.
+//! Votes (`wire::level`) are stored as rows of the session table. Once the level has risen, it is stored
+//! there too, under the operator's id, so that it does not fall when a member joins that has not voted.
 //!
-//! Each group has a level of its own, because it must change at one slot of that group's log. Only group 1 waits for all nodes. A node that
-//! sees group 1 rise votes in its other groups, and a third of a group's members, which includes a correct one, raise it. An eventual
-//! replica needs only its own vote. A witness applies nothing, so the leader tells it when the level is in force.
+//! Each group has its own level, because the level must change at one slot of that group's log. Only group 1
+//! waits for all nodes. A node that sees the level of group 1 rise votes in its other groups. There the votes
+//! of a third of the members, which include a correct one, raise the level. A replica of an eventually
+//! consistent group needs only its own vote. A witness applies no entries, so the leader tells it when the
+//! level is in force.
 
 use super::sessions::Sessions;
 use crate::base::{GROUP_ONE, GroupId, NodeSet, level};
@@ -49,8 +52,9 @@ fn votes(sessions: &Sessions) -> impl Iterator<Item = Vote> {
     sessions.lanes().filter_map(|(origin, last)| Vote::of(origin, last))
 }
 
-/// All members support the level, or all but some that each of the others excuses. The others must be a majority. It holds a correct
-/// member, so Byzantine members can neither raise the level nor excuse a member on their own.
+/// The rule of group 1: returns whether every member supports `level`, except for members that all the others
+/// have excused in their votes. Those others must be a majority. A majority includes a correct member, so
+/// Byzantine members can neither raise the level nor excuse a member on their own.
 fn is_agreed(level: u64, cast: &[Vote], members: NodeSet) -> bool {
     let is_agreed_without = |excused: u64| {
         let agrees = |vote: &&Vote| level <= vote.level && excused & !vote.excused.0 == 0;
@@ -61,7 +65,8 @@ fn is_agreed(level: u64, cast: &[Vote], members: NodeSet) -> bool {
     cast.iter().map(|vote| vote.excused.0 & members.0).chain([0]).any(is_agreed_without)
 }
 
-/// In the other groups a correct member votes only for a level that group 1 has, and a third of the members includes a correct one.
+/// The rule of the other groups: returns whether a third of the members supports `level`. A third includes a
+/// correct member, which votes only for a level that group 1 has reached.
 fn is_confirmed(level: u64, cast: &[Vote], members: NodeSet) -> bool {
     members.len() <= 3 * cast.iter().filter(|vote| level <= vote.level).count()
 }
@@ -75,7 +80,7 @@ mod tests {
         ids.iter().copied().map(NodeId).collect()
     }
 
-    /// The level of a group of four after each vote: voter, level, excused.
+    /// Returns the level of a group of four after each vote. A vote is (voter, level, excused members).
     fn levels(cast: &[(u8, u64, &[u8])]) -> Vec<u64> {
         levels_of(GROUP_ONE, cast)
     }
@@ -100,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_passed_only_when_all_others_excuse_it() {
+    fn a_member_is_skipped_only_when_all_others_excuse_it() {
         assert_eq!(levels(&[(1, 2, &[4]), (2, 2, &[4]), (3, 2, &[]), (3, 2, &[4])]), [1, 1, 1, 2]);
     }
 

@@ -1,16 +1,20 @@
-//! The rule by which a group stops growing, at one slot on all its replicas, while its members are out of memory.
+//! Memory alarms, which stop a group's state from growing while its members are out of memory. They take
+//! effect at the same slot on all replicas.
 //!
-//! A member raises or clears its alarm with a vote in the log. The group is full while a third of its voters, which includes a correct one,
-//! have raised theirs. An alarm lapses unless it is renewed, so a member that is gone holds nobody up for ever. Like the votes for a quota,
-//! these are rows of the session table.
+//! A member raises or clears its alarm with a vote in the log. The group is full while a third of its voters,
+//! which includes a correct one, have raised their alarms. An alarm expires unless it is renewed, so a failed
+//! member cannot block writes for ever. Like the votes for a quota, these votes are stored as rows of the
+//! session table.
 //!
-//! A vote also says whether the member's disk is short. That changes no reply; leaders read it before they accept a batch.
+//! A vote also says whether the member is short of disk space. That changes no reply; leaders check it before
+//! they accept a batch.
 
 use super::sessions::Sessions;
 use crate::base::{Arrange, NodeId, NodeSet, Origin, Stamp};
 use crate::wire::Batch;
 
-/// The lane of the votes. The incarnation field holds the log time of a vote, and the sequence number says what the member lacks.
+/// The value of `Origin::lane` that marks an alarm vote. The incarnation field holds the log time of the
+/// vote, and the sequence number encodes what the member lacks.
 pub(crate) const LANE: u8 = 249;
 /// How long an alarm lasts, in milliseconds of log time.
 const LASTS_MS: u64 = 600_000;
@@ -25,14 +29,14 @@ pub struct Lacks {
 /// A member's newest vote.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Alarm {
-    /// When it was cast.
+    /// The log time at which the vote was cast.
     pub at: Stamp,
-    /// What the member lacked then.
+    /// The resources that the member lacked at that time.
     pub lacks: Lacks,
 }
 
 impl Alarm {
-    /// The vote of `voter` that the state has.
+    /// Returns the newest applied vote of `voter`.
     pub fn of(sessions: &Sessions, voter: NodeId) -> Alarm {
         alarms(sessions).find(|(node, _)| *node == voter).map(|(_, alarm)| alarm).unwrap_or_default()
     }
@@ -43,7 +47,7 @@ impl Alarm {
         is_due.then(|| Alarm { at: now.max(Stamp(self.at.0.saturating_add(1))), lacks })
     }
 
-    /// It as an unsigned batch.
+    /// Encodes the vote as an unsigned batch.
     pub fn vote(self, voter: NodeId) -> Batch {
         let origin = Origin { node: voter, lane: LANE, boot: self.at.0 };
         let sequence = 1 + u64::from(self.lacks.memory) + 2 * u64::from(self.lacks.disk);
@@ -58,7 +62,7 @@ fn alarms(sessions: &Sessions) -> impl Iterator<Item = (NodeId, Alarm)> {
     })
 }
 
-/// The members whose newest vote says that their disk is short.
+/// Returns the members whose newest vote says that they are short of disk space.
 pub fn short_of_disk(sessions: &Sessions) -> NodeSet {
     alarms(sessions).filter(|(_, alarm)| alarm.lacks.disk).map(|(node, _)| node).collect()
 }

@@ -79,11 +79,14 @@ pub trait StateMachine {
     /// Why a snapshot is invalid.
     type Error: std::error::Error;
 
-    /// Executes a batch. Each batch arrives at most once, and the batches of one origin arrive in the order in which it sent them.
+    /// Executes a batch. Each batch arrives at most once, and the batches of one origin arrive in the order
+    /// in which it sent them.
     ///
-    /// With `replies`, append one reply per command. Without, no client waits at this replica; the state must change in the same way.
+    /// With `replies`, append one reply per command. Without, no client waits at this replica; the state must
+    /// change in the same way.
     ///
-    /// A vote arrives as an empty batch in the lane [`crate::wire::level::LANE`], [`era::LANE`] or `quota::LANE`. It must have no effect.
+    /// A member's vote arrives as an empty batch whose `origin.lane` is [`crate::wire::level::LANE`],
+    /// [`era::LANE`] or `quota::LANE`. It must have no effect.
     fn apply(&mut self, batch: &[u8], context: &Context, replies: Option<&mut Replies>);
 
     /// Executes a read-only batch at feature level `level`, and appends one reply per command.

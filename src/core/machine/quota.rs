@@ -1,15 +1,17 @@
-//! The rule by which a group's memory quota changes at one slot on all its replicas.
+//! Changes a group's memory quota at the same slot on all its replicas.
 //!
-//! A member votes for the quota in its catalog. Once a third of the voters agree, which includes a correct one, that quota replaces the
-//! limit in the entries (`Entry::memory_mib_max`). Like the feature level, the votes and the result are rows of the session table, so
-//! snapshots, digests and later eras have them.
+//! A member votes for the quota that its catalog specifies. Once a third of the voters agree, which includes
+//! a correct one, that quota replaces the limit in the entries (`Entry::memory_mib_max`). As with the feature
+//! level, the votes and the result are stored as rows of the session table, so they are covered by snapshots
+//! and digests and survive a protocol switch.
 
 use super::sessions::Sessions;
 use crate::base::{NodeId, NodeSet, Origin};
 use crate::crypto::sign::OPERATOR;
 use crate::wire::Batch;
 
-/// The lane of the votes. The incarnation field holds the version, and the sequence number the MiB plus one, and the policy.
+/// The value of `Origin::lane` that marks a quota vote. The incarnation field holds the catalog version. The
+/// sequence number holds the eviction policy, and the quota in MiB plus one.
 pub(crate) const LANE: u8 = 251;
 
 /// A memory quota that was set in a running cluster.
@@ -23,7 +25,7 @@ pub struct Quota {
     pub eviction: Eviction,
 }
 
-/// Which keys a full group deletes, as in Redis's `maxmemory-policy`. Its number is stored.
+/// Which keys a full group deletes, as in Redis's `maxmemory-policy`. The variants' numbers are persisted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Eviction {
     #[default]
@@ -52,12 +54,12 @@ impl Eviction {
     /// A policy is stored in the top byte of a size.
     const SHIFT: u32 = 56;
 
-    /// Redis's name for it.
+    /// Returns Redis's name for the policy.
     pub fn name(self) -> &'static str {
         Eviction::ALL[self as usize].1
     }
 
-    /// Whether it goes by the use of keys.
+    /// Returns whether the policy depends on how recently or how often keys are used.
     #[inline]
     pub fn follows_use(self) -> bool {
         matches!(self, Eviction::AllLru | Eviction::AllLfu | Eviction::VolatileLru | Eviction::VolatileLfu)
@@ -76,7 +78,8 @@ impl Eviction {
 }
 
 impl Quota {
-    /// A member's vote for it, as an unsigned batch. It rounds up to whole MiB, as entries do.
+    /// Encodes a member's vote for this quota as an unsigned batch. The quota is rounded up to whole MiB, as
+    /// in entries.
     pub fn vote(self, voter: NodeId) -> Batch {
         let (origin, sequence) = (
             Origin { node: voter, lane: LANE, boot: self.version },
@@ -90,7 +93,7 @@ impl Quota {
         votes(sessions).find(|(voter, _)| *voter == OPERATOR).map(|(_, quota)| quota)
     }
 
-    /// Puts the newest quota with enough votes in force, unless a newer one is.
+    /// Puts the newest quota with enough votes in force, unless a newer one is in force already.
     pub(super) fn count_votes(sessions: &mut Sessions, voters: NodeSet) {
         let cast = || votes(sessions).filter(|(voter, _)| voters.contains(*voter)).map(|(_, quota)| quota);
         let is_agreed = |quota: &Quota| voters.len() <= 3 * cast().filter(|other| other == quota).count();

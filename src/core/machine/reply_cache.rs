@@ -1,10 +1,12 @@
-//! The [`ReplyCache`]: the latest replies to each lane of a native client.
+//! The [`ReplyCache`]: the latest replies to each request stream (`Origin::lane`) of each native client.
 //!
-//! The cache is replicated state, so any replica can repeat a lost reply, even one that was restored from a snapshot ("the last reply per
-//! client": TOCS 2002, 4.2). Fast reads need that (Berger, Reiser and Bessani, SRDS 2021).
+//! The cache is replicated state, so any replica can repeat a lost reply, even one that was restored from a
+//! snapshot ("the last reply per client": TOCS 2002, 4.2). Fast reads need that (Berger, Reiser and Bessani,
+//! SRDS 2021).
 //!
-//! A client has at most [`WINDOW`] batches of a lane in flight, so it never asks for older replies. When a lane's replies are too large,
-//! the oldest are reduced to their digests. Eviction depends only on the applied batches.
+//! A client has at most [`WINDOW`] batches in flight on a stream, so it never asks for older replies. When a
+//! stream's replies are too large, the oldest are reduced to their digests. Eviction depends only on the
+//! applied batches.
 
 use crate::base::{Digest, NodeId, Origin, SortedMap};
 use crate::limits;
@@ -12,19 +14,20 @@ use crate::wire::members::array;
 use bytes::{BufMut, Bytes};
 use std::collections::VecDeque;
 
-/// The replies cached per lane, which is also the most batches that a client has in flight on it.
+/// The number of batches whose replies are cached per request stream. It is also the most that a client has
+/// in flight on one stream.
 pub const WINDOW: usize = 32;
-/// The cached lanes of a client: one for writes and one for ordered reads.
-const LANES_MAX: u8 = 2;
-/// The most bytes of replies cached per lane.
+/// The number of cached request streams per client: one for writes and one for ordered reads.
+const STREAMS_MAX: u8 = 2;
+/// The most bytes of replies cached per request stream.
 const BYTES_MAX: usize = 64 << 10;
 
-/// The bytes of a lane's header and of a reply's header in a snapshot.
+/// The bytes of a request stream's header and of a reply's header in a snapshot.
 const SESSION_HEADER_BYTES: usize = 11;
 const REPLY_HEADER: usize = 13;
 /// The size of the largest possible encoding.
 pub(super) const ENCODED_BYTES_MAX: usize = (limits::NODES_MAX + limits::CLIENTS_MAX)
-    * LANES_MAX as usize
+    * STREAMS_MAX as usize
     * (SESSION_HEADER_BYTES + WINDOW * (REPLY_HEADER + size_of::<Digest>()) + BYTES_MAX);
 
 /// The cached replies to one batch.
@@ -36,7 +39,7 @@ pub struct CachedReply {
     pub replies: Option<Bytes>,
 }
 
-/// The cached replies of one lane.
+/// The cached replies of one request stream.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct CachedSession {
     boot: u64,
@@ -54,7 +57,7 @@ pub struct ReplyCache {
 
 /// Whether replies to batches of this origin are cached.
 pub fn is_cached(origin: Origin) -> bool {
-    limits::is_client(origin.node) && origin.lane < LANES_MAX
+    limits::is_client(origin.node) && origin.lane < STREAMS_MAX
 }
 
 impl CachedReply {
@@ -99,7 +102,7 @@ impl ReplyCache {
             session.bytes = 0;
         }
     }
-    /// Removes the lanes of these clients, whose ids go to others.
+    /// Removes the cached replies of these clients, whose ids are being reassigned.
     pub(super) fn forget(&mut self, clients: &[NodeId]) {
         self.sessions.retain(|(client, _), _| !clients.contains(client));
     }
@@ -220,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_of_long_replies_stay_by_their_digest() {
+    fn the_oldest_long_replies_are_reduced_to_their_digests() {
         let (mut last, client) = (ReplyCache::default(), origin(65, 1, 1));
         let long = vec![b'x'; BYTES_MAX / 2];
         (1..=3).for_each(|sequence| last.keep(client, sequence, &long));
@@ -232,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn the_encoding_is_read_back_and_what_it_cannot_be_is_refused() {
+    fn the_encoding_round_trips_and_invalid_bytes_are_refused() {
         let mut last = ReplyCache::default();
         for (node, lane) in [(70, 0), (64, 1), (64, 0)] {
             (1..=40).for_each(|at| last.keep(origin(node, lane, 3), at, &vec![node; at as usize * 90]));
@@ -249,7 +252,7 @@ mod tests {
             assert!(ReplyCache::decode(&bytes[..at]).is_none_or(|read| read != last), "{at}");
             let mut bad = bytes.clone();
             bad[at] ^= 1;
-            // Every byte counts in what stands for it.
+            // Changing any byte must invalidate the encoding or change the summary.
             assert!(ReplyCache::decode(&bad).is_none_or(|read| summary(&read) != summary(&last)), "{at}");
         }
         let session = &bytes[..bytes.len() / 3];

@@ -1,7 +1,9 @@
-//! Deduplication: [`Sessions`] records the last applied batch of each origin.
+//! Deduplication: [`Sessions`] records the last applied batch of each origin, which is a request stream of a
+//! node or client in one incarnation (run of its process).
 //!
-//! The table is replicated state, so snapshots and digests include it. Otherwise a command could be applied again after a leader change
-//! (Raft thesis 6.3). The reply cache and the membership are stored with it, because they are replicated in the same way.
+//! The table is replicated state, so snapshots and digests include it. Otherwise a command could be applied
+//! again after a leader change (Raft thesis 6.3). The reply cache and the membership are stored with it,
+//! because they are replicated in the same way.
 
 use super::reply_cache::{self, CachedReply, ReplyCache};
 use crate::base::{Digest, NodeId, NodeSet, Origin, Stamp};
@@ -21,9 +23,11 @@ pub enum Admission {
     Stale,
 }
 
-/// For each lane (a node's or client's stream of batches), the newest incarnation and its last applied batch.
+/// The session table. A session belongs to one request stream of a node or client, and holds its newest
+/// incarnation and last applied batch.
 ///
-/// A lane costs 24 bytes and is not removed while its node can sign, because an old batch could then be applied again. There are at most 2^16 lanes.
+/// A session costs 24 bytes. It is not removed while its node can still sign, because an old batch could then
+/// be applied again. There are at most 2^16 sessions.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Sessions {
     /// Invariant: strictly ascending by `(node, lane)`.
@@ -39,10 +43,10 @@ pub(super) struct Session {
     last: u64,
 }
 
-/// Bytes that a lane takes in a snapshot.
+/// Bytes that a session takes in a snapshot.
 pub const SESSION_BYTES: usize = 18;
 
-/// The most lanes that there can be: one for each node id and lane number.
+/// The most sessions that there can be: one for each pair of node id and `Origin::lane`.
 const SESSIONS_MAX: usize = 1 << 16;
 /// The most bytes that [`Sessions::encode_sections`] writes.
 pub const SECTIONS_BYTES_MAX: usize =
@@ -51,7 +55,7 @@ pub const SECTIONS_BYTES_MAX: usize =
 /// The sizes of the three sections that [`Sessions`] takes in a snapshot. The snapshot's header stores them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SectionLengths {
-    /// The number of lanes.
+    /// The number of sessions.
     pub lanes: u32,
     /// The bytes of the reply cache.
     pub replies: u32,
@@ -60,7 +64,7 @@ pub struct SectionLengths {
 }
 
 impl SectionLengths {
-    /// The bytes of all sections together, or which length is above its limit.
+    /// Returns the total bytes of all sections, or an error that says which length exceeds its limit.
     pub fn total_bytes(self) -> Result<usize, &'static str> {
         let [lanes, replies, members] =
             [self.lanes, self.replies, self.members].map(|length| length as usize);
@@ -100,7 +104,7 @@ impl Sessions {
         Admission::Applied
     }
 
-    /// What `admit` may change for a batch of this origin.
+    /// Returns the session that `admit` may change for a batch of this origin.
     pub(super) fn session(&self, origin: Origin) -> Option<Session> {
         self.find(origin).ok().map(|at| self.entries[at])
     }
@@ -113,7 +117,8 @@ impl Sessions {
         }
     }
 
-    /// Removes the lanes of these positions, which other nodes take over (see [`Members::taken_over_after`]).
+    /// Removes the sessions of the nodes at these positions, which other nodes take over (see
+    /// [`Members::taken_over_after`]).
     #[inline]
     pub(super) fn forget(&mut self, positions: NodeSet) {
         if !positions.is_empty() {
@@ -121,7 +126,8 @@ impl Sessions {
             self.forget_origins(&origins);
         }
     }
-    /// The same at the start of an era, for the nodes that cannot sign in it. Only a Byzantine-tolerant group lists clients.
+    /// Removes the sessions of the nodes that have no signing key in `membership`, when a protocol switch
+    /// installs it. This applies only to Byzantine-tolerant groups, which alone list clients.
     pub(super) fn forget_without_key(&mut self, membership: &Membership) {
         if !membership.clients.is_empty() {
             let signers: Vec<NodeId> = membership.signing_keys().map(|(node, _)| node).collect();
@@ -174,7 +180,7 @@ impl Sessions {
     pub fn members_mut(&mut self) -> &mut Members {
         &mut self.members
     }
-    /// Number of lanes.
+    /// The number of sessions.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
@@ -183,7 +189,8 @@ impl Sessions {
         self.entries.is_empty()
     }
 
-    /// Appends all lanes, `SESSION_BYTES` each: node, lane, boot, last. The same table gives the same bytes.
+    /// Appends all sessions, `SESSION_BYTES` each: `node`, `lane`, `boot`, `last`. Equal tables give equal
+    /// bytes.
     pub fn encode(&self, out: &mut Vec<u8>) {
         for session in &self.entries {
             out.extend_from_slice(&[session.origin.node.0, session.origin.lane]);
@@ -191,7 +198,7 @@ impl Sessions {
             out.extend_from_slice(&session.last.to_le_bytes());
         }
     }
-    /// Appends one encoded lane. Returns false if it is out of order.
+    /// Appends one encoded session to the table. Returns false if it is out of order.
     #[must_use]
     pub fn decode(&mut self, bytes: &[u8; SESSION_BYTES]) -> bool {
         let number = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
@@ -211,7 +218,7 @@ impl Sessions {
             members: self.members.bytes().len() as u32,
         }
     }
-    /// Appends the applier's part of a snapshot: the lanes, the reply cache and the membership.
+    /// Appends the applier's part of a snapshot: the sessions, the reply cache and the membership.
     pub fn encode_sections(&self, out: &mut Vec<u8>) {
         self.encode(out);
         self.last_replies.encode(out);
@@ -233,7 +240,8 @@ impl Sessions {
         Ok(sessions)
     }
 
-    /// The applier's part of a state digest: the log's time, the lanes, the reply cache and the membership.
+    /// The applier's part of a state digest: the log's time, the sessions, the reply cache and the
+    /// membership.
     pub fn digest(&self, now: Stamp) -> Digest {
         let mut bytes = b"quorate head".to_vec();
         bytes.extend_from_slice(&now.0.to_le_bytes());
@@ -281,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_incarnation_supersedes_an_earlier_one_and_lanes_are_independent() {
+    fn a_later_incarnation_supersedes_an_earlier_one_and_streams_are_independent() {
         let mut sessions = Sessions::default();
         assert_eq!(sessions.admit(origin(2, 1, 5), 1, 1), Admission::Applied);
         assert_eq!(sessions.admit(origin(2, 1, 6), 2, 1), Admission::Gap);

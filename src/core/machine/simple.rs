@@ -1,9 +1,10 @@
-//! State machines in four methods: [`SimpleMachine`], and the adapter [`Buffered`] that adds the snapshot format and digests.
+//! State machines in four methods: [`SimpleMachine`], and the adapter [`Buffered`] that adds the snapshot
+//! format and digests.
 //!
 //! A snapshot is little endian, without padding:
 //!
 //! ```text
-//! magic 8 · group u32 · slot u64 · term u64 · stamp u64 · lanes u32 · reply cache length u32 · membership length u32
+//! magic 8 · group u32 · slot u64 · term u64 · timestamp u64 · sessions u32 · reply cache length u32 · membership length u32
 //! the sections of `Sessions` · the machine's bytes · BLAKE3 of everything before it
 //! ```
 

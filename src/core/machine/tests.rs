@@ -1,4 +1,4 @@
-//! The applier with a second state machine, a counter.
+//! Tests the applier with a small state machine, a counter.
 
 use super::*;
 use crate::base::{Body, GROUP_ONE, NodeId, NodeSet, Term};

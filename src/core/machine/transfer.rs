@@ -1,6 +1,9 @@
-//! Certified state transfer: [`Transfer`] verifies a snapshot range by range, and says what to write and what to request next.
+//! Certified state transfer: [`Transfer`] verifies an incoming snapshot range by range, and says what to
+//! write and what to request next.
 //!
-//! It first fetches the manifest, then the ranges that the local snapshot lacks. The caller owns the files and chooses the source.
+//! It first fetches the *manifest*, which lists the digest and length of each range and must hash to the
+//! state digest that a quorum has certified. Then it fetches the ranges that the local snapshot lacks. The
+//! caller owns the files and chooses the source.
 
 use super::Ranged;
 use crate::base::{Body, Digest};
@@ -11,14 +14,14 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 /// The reason for rejecting a range whose announced length contradicts the manifest.
 pub const TOO_LONG: &str = "the length of a range differs from the certified length";
 
-/// The result of receiving a piece of a response.
+/// The result of receiving a chunk of a response.
 #[derive(Debug, PartialEq)]
 pub enum ChunkOutcome {
-    /// The piece is a duplicate or belongs to another request.
+    /// The chunk is a duplicate or belongs to another request.
     Nothing,
     /// The manifest is still incomplete.
     Part,
-    /// An earlier piece is missing. Request the response again from this offset.
+    /// An earlier chunk is missing. Request the response again from this offset.
     Again(u64),
     /// The manifest is verified. Write these first bytes of the file, `adopt` the local ranges, then call `go_on`.
     Manifest(Vec<u8>),
@@ -65,7 +68,7 @@ struct Stage<M: Ranged> {
     missing: Vec<u32>,
     /// The requested ranges.
     requested: Body,
-    /// How many of them have arrived.
+    /// How many of the requested ranges have arrived.
     received: usize,
     /// The bytes of the response that have arrived.
     offset: u64,
@@ -85,7 +88,8 @@ impl<M: Ranged> Transfer<M> {
         is_same && (self.stage.is_some() || self.id == id)
     }
 
-    /// Receives the piece at `offset` of a response of `total` bytes to the request for `ranges`, which is empty for the manifest.
+    /// Receives the chunk at `offset` of a response of `total` bytes to the request for `ranges`, which is
+    /// empty for the manifest.
     pub fn take(&mut self, offset: u64, total: u64, body: &Bytes, ranges: &Body) -> ChunkOutcome {
         match (&mut self.stage, ranges.is_empty()) {
             (None, true) => self.manifest_chunk(offset, total, body),

@@ -1,8 +1,10 @@
-//! What is signed in every Byzantine protocol: batches, and the end of an epoch. The hash domains say "pbft" because release 0.1.0 did.
+//! The signed statements that all Byzantine-tolerant protocols share: batches, and the votes and certificates
+//! that end an epoch (the period of one membership). The hash domains say "pbft" for compatibility with
+//! release 0.1.0.
 //!
 //! ```text
-//! succession   epoch u64 · slot u64 · digest 32 · members 32 · signature 64
-//! certificate  slot u64 · digest 32 · signatures u8 · (node u8 · signature 64)... · membership      (nodes rise)
+//! epoch vote   epoch u64 · slot u64 · digest 32 · members 32 · signature 64
+//! certificate  slot u64 · digest 32 · signatures u8 · (node u8 · signature 64)... · membership      (nodes ascending)
 //!              · in a post-quantum cluster, a cosignature for each signature
 //! ```
 
@@ -12,19 +14,19 @@ use crate::base::{Body, Digest, GroupId, NodeId, Slot};
 use crate::crypto::{Cosignature, Signature, Signed};
 use bytes::BufMut;
 
-/// A slot and a digest: of the value that a replica votes for there, or of the state after it.
+/// A slot and a digest. The digest is that of the value for which a replica votes at the slot, or of the
+/// state after the slot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Vote {
-    /// The position in the log.
     pub slot: Slot,
-    /// The digest of the value or state.
     pub digest: Digest,
 }
 
-/// The digest of no value and of no known state. PBFT gives it to a slot of a new view for which nothing was prepared (TOCS 2002, 4.4).
+/// The digest that stands for no value, or for an unknown state. PBFT gives it to a slot of a new view for
+/// which nothing was prepared (TOCS 2002, 4.4).
 pub const NULL: Digest = Digest([0; 32]);
 
-/// What an origin signs of a batch.
+/// Returns the digest that a batch's origin (its submitter) signs.
 pub fn signed_batch(group: GroupId, batch: &Batch) -> [u8; 32] {
     let Batch { origin, sequence, min_pending, body, .. } = batch;
     let mut hasher = blake3::Hasher::new_derive_key("quorate v1 pbft batch");
@@ -43,28 +45,29 @@ pub fn signed_by_origins(group: GroupId, batches: impl Iterator<Item = Batch>) -
     batches.map(|batch| (batch.origin.node, signed_batch(group, &batch), batch.signature)).collect()
 }
 
-/// "I have executed everything up to here, this is the state, and these are the members from now on": signed by a member of the epoch
-/// that ends, once what it says is on its disk.
+/// A member's signed statement at the end of its epoch: "I have executed everything up to this slot, this is
+/// the state, and these are the next members." The member signs it only once these facts are durable on its
+/// disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct EpochVote {
     /// The epoch that begins.
     pub epoch: u64,
-    /// The last slot of the one that ends, and the state there.
+    /// The last slot of the epoch that ends, and the state digest at that slot.
     pub vote: Vote,
-    /// The next membership, by its digest.
+    /// The digest of the next membership.
     pub members: Digest,
-    /// The sender's, over [`EpochVote::signed`].
+    /// The sender's signature over [`EpochVote::signed`].
     pub signature: Signature,
 }
 
 /// A quorum's signatures on the start of an epoch. It proves the new membership to anyone who knows the previous one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct EpochCertificate {
-    /// The last slot before it, and the state there.
+    /// The last slot of the previous epoch, and the state digest at that slot.
     pub vote: Vote,
-    /// Who is in it.
+    /// The membership of the new epoch.
     pub membership: Membership,
-    /// Of members of the epoch before, over [`EpochVote::signed`]; rising by node.
+    /// Signatures over [`EpochVote::signed`] by members of the previous epoch, in ascending order of node id.
     pub signatures: Vec<(NodeId, Signature)>,
     /// In a post-quantum cluster, one for each signature, in the same order.
     pub cosignatures: Vec<Cosignature>,
@@ -81,20 +84,20 @@ impl EpochVote {
         out.put_slice(&self.members.0);
         out
     }
-    /// What its sender signs.
+    /// Returns the digest that the sender signs.
     pub fn signed(&self, group: GroupId) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new_derive_key("quorate v1 pbft succession");
         hasher.update(&group.0.to_le_bytes());
         hasher.update(&self.content());
         *hasher.finalize().as_bytes()
     }
-    /// As the body of a message.
+    /// Encodes the vote as a message body.
     pub fn body(&self) -> Body {
         let mut out = self.content();
         out.put_slice(&self.signature.0);
         Body::new(out.into())
     }
-    /// Reads it back.
+    /// Decodes the result of `body`.
     pub fn decode(mut bytes: &[u8]) -> Option<EpochVote> {
         let epoch = u64::from_le_bytes(array(&mut bytes)?);
         let slot = Slot(u64::from_le_bytes(array(&mut bytes)?));
@@ -109,12 +112,12 @@ impl EpochCertificate {
     pub fn unsigned(vote: Vote, membership: Membership) -> EpochCertificate {
         EpochCertificate { vote, membership, signatures: Vec::new(), cosignatures: Vec::new() }
     }
-    /// What each of its signers has signed.
+    /// Returns the digest that each signer has signed.
     pub fn signed(&self, group: GroupId) -> [u8; 32] {
         let (epoch, members) = (self.membership.epoch, self.membership.digest());
         EpochVote { epoch, vote: self.vote, members, signature: Signature::NONE }.signed(group)
     }
-    /// As the body of a message or record.
+    /// Encodes the certificate as the body of a message or record.
     pub fn body(&self) -> Body {
         let mut out = Vec::new();
         out.put_u64_le(self.vote.slot.0);
@@ -128,7 +131,7 @@ impl EpochCertificate {
         self.cosignatures.iter().for_each(|cosignature| out.put_slice(cosignature.bytes()));
         Body::new(out.into())
     }
-    /// Reads it back. `None` when the bytes are not exactly what `body` gives.
+    /// Decodes a certificate. Returns `None` unless `body` could have produced exactly these bytes.
     pub fn decode(mut bytes: &[u8]) -> Option<EpochCertificate> {
         let slot = Slot(u64::from_le_bytes(array(&mut bytes)?));
         let vote = Vote { slot, digest: Digest(array(&mut bytes)?) };
@@ -170,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn every_byte_counts_and_every_cut_is_noticed() {
+    fn every_changed_byte_and_every_truncation_is_noticed() {
         let certificate = certificate();
         let body = certificate.body();
         let bytes = body.bytes();
@@ -188,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_signed_like_its_successions() {
+    fn a_certificate_is_signed_like_its_epoch_votes() {
         let certificate = certificate();
         let (epoch, members) = (3, certificate.membership.digest());
         let epoch_vote = EpochVote { epoch, vote: certificate.vote, members, signature: Signature([5; 64]) };

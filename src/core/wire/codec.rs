@@ -1,5 +1,5 @@
-//! The encoding of message headers ("heads"). They are flat rkyv archives without relative pointers, so
-//! validation only checks the length and the few constrained bytes (enums, flags).
+//! The encoding of message headers. They are flat rkyv archives without relative pointers, so validation only
+//! checks the length and the few constrained bytes (enums, flags).
 //!
 //! A message consists of a 16-byte prefix (length, group, kind, number of entries), the header of its kind,
 //! and one header per entry. Bodies are stored separately: a header says whether it has one, and takes the
@@ -22,13 +22,14 @@ use thiserror::Error;
 /// Alignment of a message within a frame, and of the frame's sections.
 pub const HEADER_ALIGN: usize = 16;
 
-/// Memory for heads, aligned as their archives ask.
+/// A buffer for headers, with the alignment that their rkyv archives require.
 pub type HeaderBuffer = AlignedVec<HEADER_ALIGN>;
 
-/// Why bytes that were authentic are no message. Every variant is the sender's bug or malice.
+/// Why authenticated bytes are not a valid message. Every variant means that the sender is buggy or
+/// malicious.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum CodecError {
-    /// The bytes end within a head.
+    /// The bytes end within a header.
     #[error("a header needs {needed} bytes, but only {left} remain")]
     Truncated {
         /// The size of the header, in bytes.
@@ -36,35 +37,34 @@ pub enum CodecError {
         /// The number of bytes that remain.
         left: usize,
     },
-    /// A field holds what its type does not have.
+    /// A field has a value that is invalid for its type.
     #[error("a header field has an invalid value")]
     Malformed,
     /// A kind that this version does not know.
     #[error("message kind {0} is unknown to this version")]
     UnknownKind(u8),
-    /// A head that carries entries says a number that its kind cannot carry.
+    /// The prefix declares a number of entries that this kind of message cannot carry.
     #[error("message kind {kind} cannot carry {entries} entries")]
     Entries {
-        /// The message kind.
         kind: u8,
         /// The number of entries that the header declares.
         entries: u32,
     },
-    /// A head asks for a body and the table has none left.
+    /// A header refers to a body, but the frame's table has none left.
     #[error("a header refers to a body that the frame does not contain")]
     NoBody,
-    /// A batch of commands is longer than any may be: no log would take it.
+    /// A batch of commands exceeds the size limit, so no log would accept it.
     #[error("a batch has {0} bytes of commands, but the limit is {BATCH_BYTES_MAX}")]
     LongBatch(usize),
-    /// The message is over and its bytes are not.
+    /// Bytes remain after the last header of the message.
     #[error("{0} extra bytes follow the last header of a message")]
     Trailing(usize),
 }
 
-/// What every message begins with.
+/// The prefix with which every message begins.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy)]
 struct Prefix {
-    /// Bytes of heads that follow, without padding.
+    /// Bytes of the headers that follow, without padding.
     length: u32,
     group: u32,
     entries: u32,
@@ -74,7 +74,7 @@ struct Prefix {
 const PREFIX: usize = size_of::<ArchivedPrefix>();
 const _: () = assert!(PREFIX == HEADER_ALIGN);
 
-/// A flat head: it can be written as its own bytes and read back after a check.
+/// A fixed-size header without pointers. It is written as its own bytes, and read back after validation.
 pub(super) trait Flat:
     for<'a> Serialize<LowSerializer<&'a mut HeaderBuffer, (), Failure>>
     + Archive<
@@ -94,13 +94,13 @@ impl<T> Flat for T where
 {
 }
 
-/// Appends a head.
+/// Appends a header.
 pub(super) fn put<T: Flat>(out: &mut HeaderBuffer, header: &T) {
-    // Flat heads need no scratch memory, and their sizes are multiples of eight, so nothing is padded.
+    // Flat headers need no scratch memory, and their sizes are multiples of eight, so nothing is padded.
     serialize_using(header, &mut Serializer::new(out, (), ())).expect("a vector takes everything");
 }
 
-/// Takes a head off the front.
+/// Decodes a header from the start of `bytes`, and advances past it.
 pub(super) fn take<T: Flat>(bytes: &mut &[u8]) -> Result<T, CodecError> {
     let needed = size_of::<T::Archived>();
     let (header, rest) =
@@ -109,7 +109,7 @@ pub(super) fn take<T: Flat>(bytes: &mut &[u8]) -> Result<T, CodecError> {
     access::<T::Archived, Failure>(header).and_then(deserialize).map_err(|_| CodecError::Malformed)
 }
 
-/// Bodies in the order in which heads ask for them.
+/// A source of bodies, in the order in which the headers refer to them.
 pub trait Bodies {
     /// Returns the next body, or `None` if none is left.
     fn next(&mut self) -> Option<Body>;
@@ -120,18 +120,18 @@ impl<I: Iterator<Item = Body>> Bodies for I {
     }
 }
 
-/// The next body if a head has one.
+/// Returns the next body if `has` is set, and an empty body otherwise.
 pub(super) fn body_of(has: bool, bodies: &mut dyn Bodies) -> Result<Body, CodecError> {
     if has { bodies.next().ok_or(CodecError::NoBody) } else { Ok(Body::EMPTY) }
 }
 
-/// The next body if a head has one, for commands. Whoever writes them to its log relies on how many bytes they have at most.
+/// Like `body_of`, for a batch of commands. It enforces the size limit on which the log's writer relies.
 pub(super) fn commands_of(has: bool, bodies: &mut dyn Bodies) -> Result<Body, CodecError> {
     let body = body_of(has, bodies)?;
     if BATCH_BYTES_MAX < body.len() { Err(CodecError::LongBatch(body.len())) } else { Ok(body) }
 }
 
-/// Head of an entry. The same in a frame and in a log record.
+/// The header of an entry. It is the same in a frame and in a log record.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy)]
 pub(super) struct EntryHeader {
     term: u64,
@@ -147,7 +147,7 @@ pub(super) struct EntryHeader {
     memory_mib_max: u32,
 }
 
-/// `EntryKind`, whose bytes bytecheck knows.
+/// The wire form of `EntryKind`, which bytecheck can validate.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy)]
 #[repr(u8)]
 enum Kind {
@@ -195,7 +195,7 @@ impl EntryHeader {
     }
 }
 
-/// Upper bound of a message's bytes in a frame's section of heads.
+/// Returns an upper bound on the bytes that a message takes in a frame's header section.
 pub fn headers_bound(message: &Message) -> usize {
     let own = match message {
         Message::Pbft(message) => codec_pbft::bound(message),
@@ -209,7 +209,7 @@ pub fn headers_bound(message: &Message) -> usize {
             .next_multiple_of(HEADER_ALIGN)
 }
 
-/// No kind's own head is larger, in bytes.
+/// The size of the largest header of any message kind, in bytes.
 pub(super) const OWN_HEADER_MAX: usize = 120;
 
 /// Appends a message.
@@ -240,7 +240,8 @@ pub fn encode(out: &mut HeaderBuffer, group: GroupId, message: &Message) {
     out.resize(out.len().next_multiple_of(HEADER_ALIGN), 0);
 }
 
-/// Takes a message and its padding off the front. The bytes must be aligned to `HEADER_ALIGN`.
+/// Decodes a message from the start of `bytes`, and advances past it and its padding. The bytes must be
+/// aligned to `HEADER_ALIGN`.
 pub fn decode(bytes: &mut &[u8], bodies: &mut dyn Bodies) -> Result<(GroupId, Message), CodecError> {
     let prefix: Prefix = take(bytes)?;
     let length = prefix.length as usize;
@@ -269,7 +270,7 @@ pub fn decode(bytes: &mut &[u8], bodies: &mut dyn Bodies) -> Result<(GroupId, Me
     if own.is_empty() { Ok((group, message)) } else { Err(CodecError::Trailing(own.len())) }
 }
 
-/// The bodies that a message's heads ask for, in that order.
+/// Calls `f` with each non-empty body of a message, in the order in which the headers refer to them.
 pub fn for_each_body(message: &Message, mut f: impl FnMut(&Body)) {
     let mut each = |body: &Body| {
         if !body.is_empty() {
@@ -286,12 +287,12 @@ pub fn for_each_body(message: &Message, mut f: impl FnMut(&Body)) {
     }
 }
 
-/// Fields that a kind does not have are zero.
+/// Checks that padding or unused fields are zero.
 pub(super) fn all_zero(bytes: &[u8]) -> Result<(), CodecError> {
     if bytes.iter().all(|byte| *byte == 0) { Ok(()) } else { Err(CodecError::Malformed) }
 }
 
-/// The entries that a message of another protocol than PBFT carries.
+/// Returns the entries that a message carries. PBFT encodes its entries itself, so they are not included.
 fn entries(message: &Message) -> &[Entry] {
     match message {
         Message::Raft(super::raft::Message::Append { entries, .. }) => entries,
@@ -301,13 +302,13 @@ fn entries(message: &Message) -> &[Entry] {
     }
 }
 
-/// Takes `count` entry heads and their bodies.
+/// Decodes `count` entry headers and attaches their bodies.
 pub(super) fn take_entries(
     count: u32,
     bytes: &mut &[u8],
     bodies: &mut dyn Bodies,
 ) -> Result<Vec<Entry>, CodecError> {
-    // The length was checked against the bytes that are there before anything is allocated for it.
+    // Check the count against the remaining bytes before allocating for it.
     let needed = (count as usize).saturating_mul(size_of::<ArchivedEntryHeader>());
     if bytes.len() < needed {
         return Err(CodecError::Truncated { needed, left: bytes.len() });

@@ -20,7 +20,7 @@ const COMPARE: u8 = 71;
 const ADMIN: u8 = 72;
 const STALE_READ: u8 = 73;
 
-/// Kinds of this protocol.
+/// The message kinds of this protocol.
 pub(super) const KINDS: RangeInclusive<u8> = BATCH..=STALE_READ;
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -29,7 +29,7 @@ pub(super) struct BatchHeader {
     sequence: u64,
     min_pending: u64,
     growth: u64,
-    /// A tag for each of these nodes follows, behind the signature.
+    /// A bit mask of nodes. A MAC for each of them follows the signature.
     mac_nodes: u64,
     attempt: u32,
     node: u8,
@@ -115,7 +115,8 @@ impl BatchHeader {
                 + AWAITED * u8::from(!batch.awaited.is_empty()),
         }
     }
-    /// The batch, with the next body if it has one.
+    /// Decodes the optional parts that follow this header and returns the batch, with the next body if it has
+    /// one.
     pub(super) fn batch(&self, bytes: &mut &[u8], bodies: &mut dyn Bodies) -> Result<Batch, CodecError> {
         let (mut signature, mut awaited) = (Signature::NONE, NodeSet::default());
         if self.follows & SIGNED != 0 {
@@ -136,7 +137,7 @@ impl BatchHeader {
             awaited,
             body: commands_of(self.has_body, bodies)?,
         };
-        // One encoding only: what is none is left out.
+        // The encoding must be canonical: an empty optional part is omitted.
         if self.follows != BatchHeader::of(&batch, self.attempt).follows {
             return Err(CodecError::Malformed);
         }
@@ -147,12 +148,13 @@ impl BatchHeader {
     }
 }
 
-/// Upper bound of the bytes of a message beyond the largest own head.
+/// Returns an upper bound on the bytes that a message needs beyond `OWN_HEADER_MAX`.
 pub(super) fn bound(message: &Message) -> usize {
     if let Message::Batch { batch, .. } = message { authenticator_bytes(&batch.macs) } else { 0 }
 }
 
-/// Appends a batch's head, its signature and who is awaited if there are such, and its tags.
+/// Appends a batch's header, then its signature and its set of awaited replicas if it has them, then its
+/// MACs.
 pub(super) fn put_batch(out: &mut HeaderBuffer, batch: &Batch, attempt: u32) {
     put(out, &BatchHeader::of(batch, attempt));
     if batch.signature != Signature::NONE {
@@ -164,7 +166,7 @@ pub(super) fn put_batch(out: &mut HeaderBuffer, batch: &Batch, attempt: u32) {
     put_authenticator(out, &batch.macs);
 }
 
-/// `Refusal`, whose bytes bytecheck knows.
+/// The wire form of `Refusal`, which bytecheck can validate.
 #[derive(Archive, Serialize, Deserialize)]
 #[repr(u8)]
 enum Why {

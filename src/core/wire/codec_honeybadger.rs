@@ -1,4 +1,5 @@
-//! The header encoding of HoneyBadgerBFT's [`Message`] and [`Note`].
+//! The header encoding of HoneyBadgerBFT's [`Message`] and of its [`Note`], the record that a replica writes
+//! to its log.
 
 use super::codec::{self, Bodies, CodecError, EntryHeader, HeaderBuffer, body_of, put, take, take_entries};
 use super::codec_forward::{BatchHeader, put_batch};
@@ -47,7 +48,7 @@ struct NoteHeader {
 }
 const _: () = assert!(size_of::<ArchivedNoteHeader>() + size_of::<codec::ArchivedEntryHeader>() <= META_MAX);
 
-/// The bytes of headers beyond those that every kind may have.
+/// Returns the bytes of headers that a message needs beyond the common maximum of all kinds.
 pub(super) fn bound(message: &Message) -> usize {
     match message {
         Message::Request { batch } => authenticator_bytes(&batch.macs),

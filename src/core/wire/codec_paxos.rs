@@ -1,4 +1,5 @@
-//! The encoding of [`paxos::Message`](super::paxos::Message) and [`paxos::Note`](super::paxos::Note).
+//! The encoding of [`paxos::Message`](super::paxos::Message) and of [`paxos::Note`](super::paxos::Note), the
+//! record that a replica writes to its log.
 
 use super::codec::{self, Bodies, CodecError, EntryHeader, HeaderBuffer, OWN_HEADER_MAX, body_of, put, take};
 use super::hop::{META_MAX, RecordKind, Stored};
@@ -9,10 +10,10 @@ use std::ops::RangeInclusive;
 
 /// The message kinds of both Paxos protocols.
 pub(super) const KINDS: RangeInclusive<u8> = 96..=127;
-/// The kinds of notes, in byte 8 of a record's head. Other protocols use other values there.
+/// The kinds of notes, in byte 8 of a record's header. Other protocols use other values there.
 const NOTE_KINDS: RangeInclusive<u8> = 32..=47;
 
-/// The head of every kind. Numbers and flags that a kind does not have are zero.
+/// The header of all message kinds. Numbers and flags that a kind does not use are zero.
 #[derive(Archive, Serialize, Deserialize, PartialEq)]
 struct Header {
     ballot: u64,
@@ -34,7 +35,7 @@ struct NoteHeader {
 }
 const _: () = assert!(size_of::<ArchivedNoteHeader>() + size_of::<codec::ArchivedEntryHeader>() <= META_MAX);
 
-/// A message's kind byte and head.
+/// Returns a message's kind byte and header.
 fn header_of(message: &Message) -> (u8, Header) {
     let (kind, numbers, flags): (u8, &[u64], &[bool]) = match &message.kind {
         Kind::Prepare { slot } => (96, &[slot.0], &[]),
@@ -77,7 +78,7 @@ fn header_of(message: &Message) -> (u8, Header) {
     (kind, header)
 }
 
-/// Appends the message's own head and returns its kind. Entry heads follow (`codec`).
+/// Appends the message's own header and returns its kind. `codec` appends the entry headers after it.
 pub(super) fn encode(out: &mut HeaderBuffer, message: &Message) -> u8 {
     let (kind, header) = header_of(message);
     put(out, &header);
@@ -137,7 +138,7 @@ pub(super) fn for_each_body(message: &Message, f: &mut dyn FnMut(&Body)) {
     }
 }
 
-/// How the log indexes a note, and the note's head.
+/// Returns the record kind under which the log indexes a note, and the note's header.
 fn note_header(note: &Note) -> (RecordKind, NoteHeader) {
     let (indexed, kind, ballot, commit) = match *note {
         Note::Promised { ballot } => (RecordKind::View, 32, ballot, Slot::ZERO),
@@ -148,7 +149,7 @@ fn note_header(note: &Note) -> (RecordKind, NoteHeader) {
     (indexed, NoteHeader { ballot: ballot.0, kind, zero: [0; 7], commit: commit.0 })
 }
 
-/// Appends a note's head. Returns the record's kind, place and body.
+/// Appends a note's header. Returns the record's kind, the slot under which it is stored, and its body.
 pub(super) fn put_note(out: &mut HeaderBuffer, note: Note) -> (RecordKind, Slot, Body) {
     let ((kind, header), place) = (note_header(&note), note.place());
     put(out, &header);
@@ -157,7 +158,7 @@ pub(super) fn put_note(out: &mut HeaderBuffer, note: Note) -> (RecordKind, Slot,
     (kind, place, entry.body)
 }
 
-/// Whether the head of a note, view or value is one of Paxos.
+/// Returns whether the header of a `Note`, `View` or `Value` record belongs to Paxos.
 pub(super) fn is_note(header: &[u8]) -> bool {
     header.get(8).is_some_and(|kind| NOTE_KINDS.contains(kind))
 }

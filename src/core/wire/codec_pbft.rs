@@ -39,7 +39,7 @@ const IDLE_WANTS_REPLY: u8 = 36;
 const COSIGNED_CHECKPOINT: u8 = 37;
 const COSIGNED_EPOCH_VOTE: u8 = 38;
 
-/// Kinds of this protocol.
+/// The message kinds of this protocol.
 pub(super) const KINDS: RangeInclusive<u8> = PRE_PREPARE..=COSIGNED_EPOCH_VOTE;
 
 #[derive(Archive, Serialize, Deserialize)]
@@ -50,7 +50,7 @@ struct ViewHeader {
 struct SignatureHeader {
     bytes: [u8; 64],
 }
-/// A tag for each of these nodes follows.
+/// The header of a proposal's authenticator. A MAC for each node in `nodes` follows it.
 #[derive(Archive, Serialize, Deserialize)]
 struct MacsHeader {
     nodes: u64,
@@ -83,7 +83,7 @@ struct StatusHeader {
 }
 #[derive(Archive, Serialize, Deserialize)]
 struct DecidedHeader {
-    /// Of the list, so many are entries; the rest are votes.
+    /// How many items of the list are entries. The rest are votes.
     entries: u64,
 }
 #[derive(Archive, Serialize, Deserialize)]
@@ -110,7 +110,7 @@ const MACS_HEADER: usize = size_of::<ArchivedMacsHeader>();
 const VOTE: usize = size_of::<ArchivedVoteHeader>();
 const SIGNATURE: usize = size_of::<ArchivedSignatureHeader>();
 
-/// Length of the list that follows the own head.
+/// Returns the length of the list that follows the message's own header.
 pub(super) fn count(message: &Message) -> usize {
     match message {
         Message::PrePrepare { proposals, .. } => proposals.len(),
@@ -125,7 +125,7 @@ pub(super) fn count(message: &Message) -> usize {
     }
 }
 
-/// Upper bound of the bytes beyond an own head.
+/// Returns an upper bound on the bytes that follow the message's own header.
 pub(super) fn bound(message: &Message) -> usize {
     let mac_bytes = match message {
         Message::MacVotes(mac_votes) => mac_votes.bound(),
@@ -154,7 +154,8 @@ fn take_signature(bytes: &mut &[u8]) -> Result<Signature, CodecError> {
     Ok(Signature(bytes))
 }
 
-/// Takes `count` things of `size` bytes; their length was checked before anything is allocated for them.
+/// Decodes `count` items of at least `size` bytes each. It checks the count against the remaining bytes
+/// before it allocates.
 fn take_list<T>(
     count: usize,
     size: usize,
@@ -172,7 +173,7 @@ fn take_list<T>(
     Ok(list)
 }
 
-/// Entries, then their signatures, then their tags.
+/// Appends the proposals' entry headers, then their signatures, then their MACs.
 fn put_proposals(out: &mut HeaderBuffer, proposals: &[Proposal]) {
     proposals.iter().for_each(|p| put(out, &EntryHeader::of(&p.entry)));
     proposals.iter().for_each(|p| put_signature(out, &p.signature));
@@ -202,7 +203,7 @@ fn take_proposals(
     Ok(proposals)
 }
 
-/// Appends the whole message and says its kind.
+/// Appends all headers of the message and returns its kind.
 pub(super) fn encode(out: &mut HeaderBuffer, message: &Message) -> u8 {
     match message {
         Message::PrePrepare { view, proposals, signature } => {
@@ -377,7 +378,7 @@ pub(super) fn decode(
     }
 }
 
-/// A cosignature is a body of its own.
+/// Decodes a cosignature (the post-quantum half of a signature), which travels as a separate body.
 fn take_cosignature(is_there: bool, bodies: &mut dyn Bodies) -> Result<Cosignature, CodecError> {
     let cosignature = Cosignature::from_bytes(body_of(is_there, bodies)?.bytes());
     cosignature.filter(|cosignature| cosignature.is_none() != is_there).ok_or(CodecError::Malformed)

@@ -55,7 +55,7 @@ struct AppendReplyHeader {
     outcome: OutcomeKind,
     zero: [u8; 7],
 }
-/// Which of `AppendOutcome`. Fields that a kind does not have are zero.
+/// The variant of `AppendOutcome`. Header fields that the variant does not use are zero.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq)]
 #[repr(u8)]
 enum OutcomeKind {
@@ -121,7 +121,7 @@ struct HeartbeatReplyHeader {
     lags: bool,
     zero: [u8; 7],
 }
-/// Fields that a kind does not have are zero.
+/// The header of a `Signal`. Fields that its kind does not use are zero.
 #[derive(Archive, Serialize, Deserialize, PartialEq)]
 struct SignalHeader {
     term: u64,
@@ -136,7 +136,7 @@ struct SignalHeader {
 const _: () = assert!(size_of::<ArchivedChunkHeader>() <= OWN_HEADER_MAX);
 const _: () = assert!(size_of::<ArchivedAppendReplyHeader>() <= OWN_HEADER_MAX);
 
-/// Appends the kind's own head and says the kind. Entry heads follow (`codec`).
+/// Appends the message's own header and returns its kind. `codec` appends the entry headers after it.
 pub(super) fn encode(out: &mut HeaderBuffer, message: &Message) -> u8 {
     match message {
         Message::Vote { term, last_slot, last_term, pre, transfer } => {

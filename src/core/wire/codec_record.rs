@@ -21,7 +21,7 @@ struct CompactionHeader {
     term: u64,
     stamp: u64,
 }
-/// Which note, in the first byte of every note's head.
+/// The kind of a PBFT note (a record of protocol state). Every note's header holds it.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy)]
 #[repr(u8)]
 enum NoteKind {
@@ -34,15 +34,15 @@ enum NoteKind {
     Checkpoint,
     Epoch,
     Passed,
-    /// A checkpoint of whose state snapshots are made.
+    /// A checkpoint at which the replicas take a snapshot.
     Kept,
 }
-/// What every note's head begins with.
+/// The first part of every PBFT note's header.
 #[derive(Archive, Serialize, Deserialize)]
 struct NoteHeader {
     view: u64,
     kind: NoteKind,
-    /// A view has begun; a checkpoint is stable.
+    /// For a view, whether it has begun. For a checkpoint, whether it is stable.
     flag: bool,
     zero: [u8; 6],
 }
@@ -53,25 +53,18 @@ struct DigestHeader {
 const _: () =
     assert!(size_of::<super::codec::ArchivedEntryHeader>() + size_of::<ArchivedNoteHeader>() <= META_MAX);
 
-/// Why a stored record cannot be read although its checksum holds: it was written by another version or a faulty one.
+/// Why a stored record with a valid checksum cannot be decoded. It was written by another version or by a
+/// faulty one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum RecordError {
     /// The record's header is malformed.
     #[error(
         "record {ticket} of kind {kind:?} has a malformed header: {why}; it was written by a different or faulty version"
     )]
-    Header {
-        /// The record's ticket.
-        ticket: Ticket,
-        /// The record's kind.
-        kind: RecordKind,
-        /// The decoding error.
-        why: CodecError,
-    },
-    /// Its head and the place under which it is stored disagree.
+    Header { ticket: Ticket, kind: RecordKind, why: CodecError },
+    /// The slot in the record's header differs from the slot under which the record is stored.
     #[error("record {ticket} is stored at slot {place}, but its header says {slot}")]
     Place {
-        /// The record's ticket.
         ticket: Ticket,
         /// The slot under which the record is stored.
         place: Slot,
@@ -81,7 +74,7 @@ pub enum RecordError {
 }
 
 impl Record {
-    /// The record as `log` takes it. The body is not copied.
+    /// Converts the record to the form that `log` stores. The body is not copied.
     pub fn store(self, ticket: Ticket) -> Stored {
         let mut header = HeaderBuffer::with_capacity(META_MAX);
         let (group, kind, place, body) = match self {
@@ -117,13 +110,13 @@ impl Record {
                 let (kind, body) = codec_honeybadger::put_note(&mut header, note);
                 (group, kind, place, body)
             }
-            // As a vote, so that the log keeps the newest and repeats it in every segment.
+            // Stored as a vote, so that the log keeps the newest one and repeats it in every segment.
             Record::Catalog { body } => (CATALOG_RECORDS, RecordKind::Vote, Slot::ZERO, body),
             Record::Drop { group } => (group, RecordKind::Drop, Slot::ZERO, Body::EMPTY),
         };
         Stored { ticket, group, kind, place, meta: Meta::new(&header), body }
     }
-    /// Reads a record back.
+    /// Decodes a stored record.
     pub fn load(stored: &Stored) -> Result<Record, RecordError> {
         let mut header = HeaderBuffer::with_capacity(META_MAX);
         header.extend_from_slice(stored.meta.bytes());
@@ -196,7 +189,7 @@ fn load(stored: &Stored, mut header: &[u8]) -> Result<Record, CodecError> {
     if header.is_empty() { Ok(record) } else { Err(CodecError::Trailing(header.len())) }
 }
 
-/// What a note does to the places of its group.
+/// Returns the record kind under which the log indexes a PBFT note.
 fn kind_of(note: &Note) -> RecordKind {
     match note {
         Note::View { .. } => RecordKind::View,
@@ -205,7 +198,7 @@ fn kind_of(note: &Note) -> RecordKind {
     }
 }
 
-/// Appends a note's head and gives back its body.
+/// Appends a note's header and returns its body.
 fn put_note(header: &mut HeaderBuffer, note: Note) -> Body {
     let mut begin = |kind, view: View, flag| {
         codec::put(header, &NoteHeader { view: view.0, kind, flag, zero: [0; 6] });

@@ -8,12 +8,13 @@ use std::time::Duration;
 /// The first byte of a message with requested values. Its receiver may be too far behind to know that the sender is a member.
 pub const VALUES_RESPONSE: u8 = 6;
 
-/// The members of a group that have a state machine.
+/// The members of a group that hold its state, which excludes witnesses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct StateHolders {
-    /// Those whose digests count.
+    /// The members whose digests count in a comparison.
     pub voters: NodeSet,
-    /// Those that are only checked. They got their state from a voter, so they would count its faults twice.
+    /// The members whose digests are only checked. They got their state from a voter, so counting them would
+    /// count that voter's faults twice.
     pub learners: NodeSet,
     /// The number of Byzantine members tolerated.
     pub faulty: u8,
@@ -22,13 +23,15 @@ pub struct StateHolders {
 /// A fingerprint of the entries that a replica has applied after the slot `after`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LogFingerprint {
-    /// The last slot that it does not cover. Fingerprints that begin at different slots cannot be compared.
+    /// The last slot that the fingerprint does not cover. Fingerprints that begin at different slots cannot
+    /// be compared.
     pub after: Slot,
     /// The sum of the entries' hashes.
     pub sum: u64,
 }
 
-/// store, replica -> snapshot manager. `holders` is `None` while a group has its first members.
+/// A report from the store or the replica to the snapshot manager. `holders` is `None` while a group has its
+/// initial members.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Report {
     /// The store has computed a digest.
@@ -41,12 +44,13 @@ pub enum Report {
         log: LogFingerprint,
         /// The members at that slot.
         holders: Option<StateHolders>,
-        /// The other replicas compute theirs at this slot too, and it is compared at once. Otherwise the group is idle.
+        /// True if the other replicas compute a digest at this slot too, so that it is compared at once.
+        /// False if it was computed because the group is idle.
         is_due: bool,
     },
     /// The answer to [`Command::Position`].
     Position {
-        /// The ticket of the command.
+        /// The id that the command carried.
         ticket: u64,
         /// The last applied slot.
         slot: Slot,
@@ -64,9 +68,9 @@ pub enum Report {
     Diverged(Slot),
     /// The replica's commit index has fallen.
     CommitFell {
-        /// The index before.
+        /// The previous commit index.
         from: Slot,
-        /// The index now.
+        /// The new commit index.
         to: Slot,
     },
     /// A message from the snapshot manager of another node.
@@ -78,19 +82,19 @@ pub enum Report {
     },
 }
 
-/// snapshot manager -> store.
+/// A command from the snapshot manager to the store.
 ///
-/// A *rendezvous* is a slot that all replicas find without a log entry: the first whose log time reaches a given one, or else the last
-/// before the group becomes idle.
+/// A *rendezvous* is a slot that all replicas find without a log entry: the first slot whose log time reaches
+/// a given time, or else the last slot before the group becomes idle.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Command {
-    /// Report the applied slot under this ticket.
+    /// Report the applied slot, with this id in the answer.
     Position(u64),
     /// Write a snapshot that the protocol does not learn of (`hop::Keep::Export`).
     Export,
     /// Choose a rendezvous this far ahead. There, compute a digest, export a snapshot and stop applying entries.
     Repair(Duration),
-    /// Give up that rendezvous, and apply entries again.
+    /// Abandon the rendezvous of `Repair`, and apply entries again.
     Resume,
     /// Compute a digest at the rendezvous of another replica's repair.
     Assist {

@@ -14,26 +14,27 @@ use super::members::{Member, Membership};
 use crate::base::{Latest, NodeId, Slot};
 use crate::crypto::PublicKey;
 
-/// The latest roll, shared by the agents of a node.
+/// The current membership, shared by the agents of a node.
 pub type SharedMembership = Latest<CurrentMembership>;
 
-/// Where a group stands with its members, as one replica sees it.
+/// A group's membership and any pending change of it, as one replica sees them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CurrentMembership {
-    /// Who is in it: of epoch 0 those whom the configuration lists.
+    /// The members. In epoch 0 they are those that the configuration file lists.
     pub membership: Membership,
-    /// The state above which the epoch began, as far as this replica knows it.
+    /// The slot and state digest after which the epoch began, as far as this replica knows them.
     pub base: Vote,
-    /// How the epochs began of which this replica can show it, for whoever begins with the first members; rising.
+    /// The epoch certificates that this replica holds, in ascending order. They prove the current membership
+    /// to anyone who knows the initial members.
     pub certificates: Vec<EpochCertificate>,
-    /// The last slot before other members, when an amendment waits for it.
+    /// The last slot of the current members, if a reconfiguration is pending.
     pub boundary: Option<Slot>,
-    /// The group's window, which an amendment names.
+    /// The group's window of slots in flight. A reconfiguration request must state it.
     pub window: u64,
-    /// The distance of its checkpoints, which an amendment names.
+    /// The group's checkpoint interval. A reconfiguration request must state it.
     pub checkpoint_every: u64,
-    /// Nodes that are linked but are not members: those of an uncommitted configuration, those that were just removed, and this node
-    /// while it waits to be added.
+    /// Nodes that may have peer connections but are not members: those of an uncommitted configuration, those
+    /// that were just removed, and this node while it waits to be added.
     pub guests: Vec<Member>,
 }
 
@@ -55,12 +56,13 @@ impl Notice {
 }
 
 impl CurrentMembership {
-    /// Where a group stands in whose amendments nothing is under way, and of which nobody has shown how it came to this epoch.
+    /// Creates a value without a pending reconfiguration, epoch certificates or guests.
     pub fn new(membership: Membership, base: Vote, window: u64, checkpoint_every: u64) -> CurrentMembership {
         let (certificates, guests) = Default::default();
         CurrentMembership { membership, base, certificates, boundary: None, window, checkpoint_every, guests }
     }
-    /// With whom a node may have links, by which keys, and where it is to dial. Native clients dial themselves.
+    /// Returns the id, key and address of everyone with whom this node may have a peer connection. Native
+    /// clients have an empty address, because they open the connection themselves.
     pub fn linked(&self) -> impl Iterator<Item = (NodeId, PublicKey, String)> {
         let members =
             self.membership.members.iter().chain(&self.guests).map(|m| (m.id, m.key, m.peer.clone()));

@@ -1,12 +1,15 @@
 //! Envelope encryption of a frame's bodies, so that a leader encrypts a batch once for all followers.
 //!
 //! ```text
-//! header | content key, table, heads | AEAD tag | bodies
-//!        | under the link's key                 | under the content key
+//! header | content key, table, message headers | AEAD tag | bodies
+//!        | under the link's key                           | under the content key
 //! ```
+//!
 //! A frame has this layout if both sides have announced `CAPABILITY_ENVELOPE` and its bodies reach 8 KiB.
-//! A content key encrypts one plaintext. Every recipient knows that key, so the bodies are authenticated by their digests in the table.
-//! AES links therefore use plain CTR mode for them, which is faster than GCM. ChaCha20-Poly1305 appends its tag.
+//!
+//! A content key encrypts one plaintext. Every recipient knows that key, so the bodies are authenticated by
+//! their digests in the table. AES links therefore use plain CTR mode for them, which is faster than GCM.
+//! ChaCha20-Poly1305 appends its AEAD tag.
 
 use super::frame::{HEADER_BYTES, Header};
 use crate::crypto::DirectionKeys;
@@ -18,7 +21,8 @@ use std::ops::Range;
 const BODY_BYTES_MIN: usize = 8 << 10;
 const KEY_BYTES: usize = 32;
 
-/// The bodies that were encrypted last. It holds their key, so drop it after each turn.
+/// The bodies that were encrypted last, kept for the frames to other peers. It holds their key, so drop it
+/// after each turn of the agent.
 #[derive(Default)]
 pub struct SharedBodies(Option<Encrypted>);
 
@@ -38,7 +42,8 @@ pub(super) fn applies(keys: &DirectionKeys, body_bytes: usize) -> bool {
 }
 
 impl SharedBodies {
-    /// Encrypts the bodies that `table` lists, unless the last frame had the same.
+    /// Encrypts the bodies that `table` lists. If the previous frame had the same bodies and cipher, its
+    /// ciphertext is reused.
     pub(super) fn encrypt(
         &mut self,
         keys: &DirectionKeys,
@@ -56,8 +61,9 @@ impl SharedBodies {
     }
 }
 
-/// Decrypts a frame of either layout in place. Returns where table, heads and bodies then lie, or `None` if a tag is wrong.
-/// The caller must check the bodies against their digests.
+/// Decrypts a frame of either layout in place. Returns the range that then holds the table, the message
+/// headers and the bodies, or `None` if an AEAD tag is wrong. The caller must check the bodies against their
+/// digests.
 pub(super) fn decrypt(keys: &DirectionKeys, header: &Header, frame: &mut [u8]) -> Option<Range<usize>> {
     let (text, end) = (&mut frame[HEADER_BYTES..], header.length - CIPHER_OVERHEAD);
     let front = KEY_BYTES..KEY_BYTES + header.front();
@@ -67,7 +73,7 @@ pub(super) fn decrypt(keys: &DirectionKeys, header: &Header, frame: &mut [u8]) -
     let (envelope, bodies) = text.split_at_mut(front.end + CIPHER_OVERHEAD);
     let key = keys.decrypt_in_place(header.nonce(), &header.bound_bytes(), envelope)?.first_chunk_mut()?;
     keys.decrypt_content(key, bodies)?;
-    // Closes the gap that the first tag leaves.
+    // Close the gap that the first AEAD tag leaves.
     envelope.copy_within(front, KEY_BYTES + CIPHER_OVERHEAD);
     Some(HEADER_BYTES + KEY_BYTES + CIPHER_OVERHEAD..header.length - keys.content_overhead())
 }

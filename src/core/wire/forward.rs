@@ -4,10 +4,10 @@
 use super::Batch;
 use crate::base::{Body, Digest, NodeId, Stamp};
 
-/// The lane of replies to [`Message::StaleRead`]. No shard has this number.
+/// The `lane` value of replies to [`Message::StaleRead`]. No shard has this number.
 pub const STALE_READ_LANE: u8 = u8::MAX;
 
-/// A message between the routes of two nodes.
+/// A message between two nodes that does not belong to a consensus protocol.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Message {
     /// Commands of the sender's clients, for the leader to append.
@@ -19,24 +19,25 @@ pub enum Message {
     },
     /// The forwarded batch was certainly not appended by this node.
     Refused {
-        /// The origin's boot, so that an answer to an earlier life is dropped.
+        /// The origin's incarnation, so that an answer to an earlier incarnation is dropped.
         boot: u64,
-        /// The origin's lane.
+        /// The origin's front end or request stream.
         lane: u8,
-        /// The batch's sequence.
+        /// The batch's sequence number.
         sequence: u64,
         /// The `attempt` of the refused message.
         attempt: u32,
         /// The reason for the refusal.
         why: Refusal,
     },
-    /// Commands that only read, of a native client: answered from what the receiver's store holds, at no place of the log.
+    /// Read-only commands of a native client. The receiver answers them from its current state, without
+    /// ordering them in the log.
     Read {
         /// The client's incarnation.
         boot: u64,
-        /// The lane that its reply will name.
+        /// The request stream that the reply will name.
         lane: u8,
-        /// The sequence that its reply will name.
+        /// The sequence number that the reply will name.
         id: u64,
         /// The commands, in `resp::batch` form.
         body: Body,
@@ -45,16 +46,16 @@ pub enum Message {
     StaleRead {
         /// The sender's incarnation.
         boot: u64,
-        /// The sequence that its reply will name.
+        /// The sequence number that the reply will name.
         id: u64,
-        /// The receiver must have applied the sender's batch with this sequence.
+        /// The receiver must have applied the sender's batch with this sequence number.
         after: u64,
         /// The staleness bound; 0 for local reads.
         bound_ms: u32,
         /// The commands, in `resp::batch` form.
         body: Body,
     },
-    /// What the sender's store replied to a batch whose origin is the receiver.
+    /// The replies of the sender's store to a batch that the receiver submitted.
     Replied(Reply),
     /// Sent between members once a second, from feature level 2 on (`replica::monitor`).
     Report {
@@ -86,24 +87,26 @@ pub enum Message {
     },
 }
 
-/// What one replica says that the replies to a batch are. A group whose members are not trusted says it from each of them, and whoever
-/// asked believes what `f + 1` say.
+/// One replica's replies to a batch. In a Byzantine-tolerant group every member sends one, and the requester
+/// accepts a result on which `f + 1` members agree.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Reply {
-    /// The origin's boot.
+    /// The origin's incarnation.
     pub boot: u64,
-    /// The origin's lane.
+    /// The origin's front end or request stream.
     pub lane: u8,
-    /// The batch's sequence.
+    /// The batch's sequence number.
     pub sequence: u64,
-    /// Who leads, as the sender sees it; none is known at zero. A hint: whom to ask next.
+    /// The leader as the sender sees it, or zero if it knows none. It is a hint for where to send the next
+    /// request.
     pub leader: NodeId,
-    /// In which epoch the sender's store was when it said so. Words of two epochs are not counted together: a quorum of one need not meet
-    /// a quorum of the other.
+    /// The epoch of the sender's store when it replied. Replies from two epochs are not counted together,
+    /// because quorums of different epochs need not intersect.
     pub epoch: u64,
-    /// Of all replies to the batch, one after another (`Digest::of`).
+    /// The digest (`Digest::of`) of the concatenated replies to the batch.
     pub digest: Digest,
-    /// The replies themselves, where the sender is the one to say them. Invariant: empty, or its digest is `digest`.
+    /// The replies themselves, if the sender is the replica that sends them in full. Invariant: it is empty,
+    /// or its digest is `digest`.
     pub body: Body,
 }
 
@@ -113,14 +116,15 @@ pub struct Reply {
 pub enum Refusal {
     /// The receiver is not the leader.
     NotLeader = 1,
-    /// It is handing leadership over.
+    /// The receiver is handing over its leadership.
     Draining = 2,
-    /// More is in flight than its limits allow.
+    /// The receiver has more batches in flight than its limits allow.
     Overloaded = 3,
-    /// The store's memory bound would be passed.
+    /// The store's memory limit would be exceeded.
     OutOfMemory = 4,
-    /// Its log's disk is full.
+    /// The disk of the receiver's log is full.
     DiskFull = 5,
-    /// It is not signed, and must be: the group's clients sign, or this one's tags have held the group up.
+    /// The batch is unsigned but needs a signature, because the group's clients must sign, or because this
+    /// client's MACs have stalled the group before.
     Unsigned = 6,
 }

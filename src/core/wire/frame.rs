@@ -1,25 +1,27 @@
-//! Frames, the unit of transmission between nodes. A frame holds all messages of one turn for one peer and
-//! lane (priority), under one header and one MAC, the tag.
+//! Frames, the unit of transmission between nodes. A frame holds all messages that one turn of the event loop
+//! has produced for one peer and priority, under one header and one MAC.
 //!
 //! ```text
-//! header    64 bytes   magic, version, lane, flags, length, counts, sender, counter, tag
-//! table     48 a body  digest, length, zeros
-//! heads     16-aligned messages, as `codec` writes them
+//! header    64 bytes     magic, version, priority, flags, length, counts, sender, counter, MAC
+//! table     48 per body  digest, length, zeros
+//! messages  16-aligned message headers, as `codec` writes them
 //! bodies    raw bytes, one after another
 //! ```
+//!
 //! The MAC covers the header's fields, the table and the message headers. It covers the bodies through their
 //! digests in the table. A body is therefore hashed once by its creator and once by each receiver, not once
 //! per peer, and the log and the store reuse the digest.
 //!
-//! The counter increases by one per frame, separately for each direction and lane of a link. A repeated,
-//! missing or reordered frame closes the link. Lanes have separate counters because an urgent frame may
+//! The counter increases by one per frame, separately for each direction and priority of a link. A repeated,
+//! missing or reordered frame closes the link. Priorities have separate counters because an urgent frame may
 //! overtake queued bulk frames.
 //!
-//! A sender renews the keys of a lane by skipping `RENEWAL_STEP` counters. That frame and all later ones of the lane use the next keys.
-//! Only a peer that supports feature level 3 follows.
+//! A sender renews the keys of a priority by skipping `RENEWAL_STEP` counter values. That frame and all later
+//! ones of the same priority use the next keys. Only a peer that supports feature level 3 understands a
+//! renewal.
 //!
-//! On an encrypted link, everything after the header is one AEAD ciphertext that also
-//! authenticates the header's fields. Long bodies are encrypted separately; see [`super::envelope`].
+//! On an encrypted link, everything after the header is one AEAD ciphertext that also authenticates the
+//! header's fields. Long bodies are encrypted separately; see [`super::envelope`].
 
 use super::Message;
 use super::codec::{CodecError, HEADER_ALIGN};
@@ -30,7 +32,7 @@ use thiserror::Error;
 
 /// First bytes of a frame.
 pub const MAGIC: u32 = u32::from_le_bytes(*b"QRF1");
-/// Version of frames and heads. Nodes of different versions do not talk.
+/// The version of the frame and message formats. Nodes with different versions refuse to communicate.
 pub const VERSION: u16 = 2;
 
 /// A frame whose counter is this much above the expected one is the first with renewed keys.
@@ -38,9 +40,9 @@ pub(crate) const RENEWAL_STEP: u64 = 1 << 24;
 
 /// Bytes of a header.
 pub const HEADER_BYTES: usize = 64;
-/// Bytes of a header that the tag covers; the tag itself follows.
+/// Bytes of a frame header that the MAC covers. The MAC itself follows them.
 pub(super) const HEADER_BOUND: usize = 32;
-/// Bytes of a body's line in the table.
+/// Bytes of a body's row in the table.
 pub(super) const TABLE_LINE: usize = 48;
 
 pub(crate) use crate::limits::REPLY_FRAME_BYTES_MAX;
@@ -49,26 +51,28 @@ pub use crate::limits::{
 };
 const _: () = assert!(HEADER_BYTES.is_multiple_of(HEADER_ALIGN) && TABLE_LINE.is_multiple_of(HEADER_ALIGN));
 
-/// Bytes of the largest frame to this one. A member holds no more of a peer's; a native client has asked for what is longer.
+/// Returns the size limit for frames sent to `to`. A member buffers no larger frame from a peer. A native
+/// client accepts larger frames, because it has requested the long replies in them.
 pub fn bytes_max(to: NodeId) -> usize {
     if usize::from(to.0) <= NODES_MAX { FRAME_BYTES_MAX } else { REPLY_FRAME_BYTES_MAX }
 }
 
-/// Which queue of a link a message takes.
+/// The send queue of a link that a message uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Priority {
-    /// What keeps leaders known and windows moving: votes, heartbeats, replies. No bodies. Never dropped for the sake of bulk.
+    /// Messages that keep leaders known and windows moving: votes, heartbeats and replies. They have no
+    /// bodies, and are never dropped to make space for bulk messages.
     Urgent = 0,
     /// Messages that carry data. Urgent frames may overtake them.
     Bulk = 1,
 }
 
 impl Priority {
-    /// Both, urgent first.
+    /// Both priorities, urgent first.
     pub const ALL: [Priority; 2] = [Priority::Urgent, Priority::Bulk];
 
-    /// The lane of a message: bulk if its kind can carry data and it does.
+    /// Returns the priority of a message: bulk if it carries data, and urgent otherwise.
     pub fn of(message: &Message) -> Priority {
         match message {
             Message::Raft(raft::Message::Append { entries, .. }) if entries.is_empty() => Priority::Urgent,
@@ -105,7 +109,8 @@ impl Priority {
             | pbft::Message::EpochCertificate(_)
             | pbft::Message::Chunk { .. } => Priority::Bulk,
             pbft::Message::ChunkRequest { ranges, .. } if !ranges.is_empty() => Priority::Bulk,
-            // Votes may overtake the pre-prepare that they are about: they are kept until it comes.
+            // Votes may overtake the pre-prepare that they refer to. The receiver keeps them until it
+            // arrives.
             pbft::Message::Prepare { .. }
             | pbft::Message::Commit { .. }
             | pbft::Message::MacVotes(_)
@@ -120,19 +125,21 @@ impl Priority {
             | pbft::Message::ChunkRequest { .. } => Priority::Urgent,
         }
     }
-    /// Whether an urgent message must not overtake bulk ones that wait: an append without entries says where the receiver's log
-    /// should stand, so ahead of the entries that it counts on it would look as if those were lost. Behind them it loses nothing:
-    /// each of them says as well that the leader lives.
-    pub fn keeps_its_place(message: &Message) -> bool {
+    /// Returns whether an urgent message must stay behind queued bulk messages.
+    ///
+    /// An append without entries says where the receiver's log should end. If it overtook the entries before
+    /// it, they would seem lost. Waiting behind them does no harm, because each of them also shows that the
+    /// leader is alive.
+    pub fn must_follow_bulk(message: &Message) -> bool {
         matches!(message, Message::Raft(raft::Message::Append { .. }))
             || matches!(message, Message::Paxos(message) if message.kind.follows_accepts())
     }
 }
 
-/// Why a frame was not opened. Each ends the link that it came over.
+/// Why a received frame was rejected. Each error closes the link on which the frame arrived.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum FrameError {
-    /// Not a frame at all.
+    /// The bytes do not start with the magic number.
     #[error(
         "bytes {found:08x} are not the start of a frame: the stream is out of sync, or the peer is not a Quorate node"
     )]
@@ -146,7 +153,7 @@ pub enum FrameError {
         /// The version in the frame's header.
         found: u16,
     },
-    /// Its length or counts pass a limit.
+    /// The frame's length or one of its counts exceeds a limit.
     #[error("{what} {found} exceeds the limit of {limit}")]
     Limit {
         /// The name of the quantity that is too large.
@@ -156,7 +163,7 @@ pub enum FrameError {
         /// The largest value allowed.
         limit: usize,
     },
-    /// Its sections do not add up to its length.
+    /// The frame's sections do not add up to its length.
     #[error("sections of {sections} bytes in a frame of {length}")]
     Length {
         /// The sum of the sections' lengths, in bytes.
@@ -164,7 +171,7 @@ pub enum FrameError {
         /// The frame's length, in bytes.
         length: usize,
     },
-    /// A field of the header holds what it cannot hold on this link.
+    /// A header field has a value that is invalid on this link.
     #[error("header field {field} has the invalid value {found}")]
     Field {
         /// The name of the field.
@@ -172,27 +179,27 @@ pub enum FrameError {
         /// The invalid value.
         found: u8,
     },
-    /// Not made by the peer of this link, or changed on the way.
+    /// The frame was not created by the peer of this link, or was altered in transit.
     #[error("the frame failed authentication: it is not from this peer, or was altered in transit")]
     Mac,
     /// A frame was repeated, lost or overtaken.
     #[error("frame counter is {found}, expected {expected}: a frame was repeated, lost or reordered")]
     Counter {
-        /// The next one of its lane.
+        /// The next counter value of the frame's priority.
         expected: u64,
         /// The counter in the frame's header.
         found: u64,
     },
-    /// A body does not have the digest that the table says.
+    /// A body does not match its digest in the table.
     #[error("body {index} of the frame does not match its digest")]
     Body {
         /// The body's index in the frame's table, from 0.
         index: usize,
     },
-    /// The heads name fewer bodies than the table.
+    /// The message headers refer to fewer bodies than the table lists.
     #[error("{0} bodies of the table belong to no message")]
     SpareBodies(usize),
-    /// A head is malformed.
+    /// A message header is malformed.
     #[error("malformed message: {0}")]
     Codec(#[from] CodecError),
 }
@@ -200,7 +207,7 @@ pub enum FrameError {
 /// A frame's header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {
-    /// The whole frame in bytes, as it travels.
+    /// The length of the whole frame on the wire, in bytes.
     pub length: usize,
     /// The number of messages in the frame.
     pub messages: usize,
@@ -208,20 +215,20 @@ pub struct Header {
     pub bodies: usize,
     /// The total size of the message headers, in bytes.
     pub headers_len: usize,
-    /// The frame's priority.
     pub priority: Priority,
-    /// Whether what follows the header is hidden.
+    /// Whether the bytes after the header are encrypted.
     pub encrypted: bool,
     /// The node that sent the frame.
     pub from: NodeId,
-    /// Its number in its direction and lane, from 0.
+    /// The frame's sequence number within its direction and priority, from 0.
     pub counter: u64,
-    /// Over everything but the bodies.
+    /// The MAC over the header's other fields, the table and the message headers.
     pub mac: [u8; 32],
 }
 
 impl Header {
-    /// Reads a header and checks what can be checked without a key: nothing later allocates or indexes by an unchecked number.
+    /// Parses a header and checks everything that can be checked without a key, so that no later code
+    /// allocates or indexes by an unchecked number.
     pub fn parse(bytes: &[u8; HEADER_BYTES]) -> Result<Header, FrameError> {
         let u16_at = |at: usize| u16::from_le_bytes([bytes[at], bytes[at + 1]]);
         let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
@@ -273,7 +280,7 @@ impl Header {
         }
         Ok(self)
     }
-    /// The fields that the tag covers.
+    /// Encodes the header fields that the MAC covers.
     pub(super) fn bound_bytes(&self) -> [u8; HEADER_BOUND] {
         let mut bytes = [0; HEADER_BOUND];
         bytes[0..4].copy_from_slice(&MAGIC.to_le_bytes());
@@ -288,11 +295,11 @@ impl Header {
         bytes[24..32].copy_from_slice(&self.counter.to_le_bytes());
         bytes
     }
-    /// Bytes of table and heads.
+    /// Returns the bytes of the table and the message headers together.
     pub(super) fn front(&self) -> usize {
         self.bodies * TABLE_LINE + self.headers_len
     }
-    /// What the cipher must never see twice under one key.
+    /// Returns the frame's nonce, which must never repeat under one key.
     pub(super) fn nonce(&self) -> u64 {
         assert!(self.counter < 1 << 63);
         (self.priority as u64) << 63 | self.counter
@@ -307,7 +314,7 @@ mod tests {
     use bytes::Bytes;
 
     #[test]
-    fn a_header_reads_back_what_it_wrote_and_refuses_what_passes_a_limit() {
+    fn a_header_round_trips_and_values_above_a_limit_are_refused() {
         let header = Header {
             length: 4096,
             messages: 3,
@@ -341,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_carries_data_is_bulk() {
+    fn only_messages_with_data_are_bulk() {
         let append = |entries| {
             let (term, slot) = (Term(1), Slot(0));
             Message::Raft(raft::Message::Append {

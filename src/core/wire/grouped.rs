@@ -1,7 +1,8 @@
-//! Rings that carry the values of many groups.
+//! Lets one ring buffer between two agents carry the values of many consensus groups.
 //!
-//! A *selector* in the ring says which group the values after it belong to. Before the first selector they belong to group 1, so a
-//! cluster with one group never sends one, and a burst of one group sends at most one.
+//! A *selector* in the ring says which group the values after it belong to. Before the first selector they
+//! belong to group 1. A cluster with one group therefore never sends a selector, and a run of values of the
+//! same group needs at most one.
 
 use super::hop::{Answer, Demand, Keep, Load};
 use crate::base::ring::{Consumer, Producer};
@@ -30,7 +31,8 @@ macro_rules! selectable {
 }
 selectable!(Answer, Demand, Keep, Load);
 
-/// Appends values to a list that ends at group 1, with the selectors that they need. The list then ends at group 1 again.
+/// Appends values to `list`, with the selectors that they need. Group 1 must be selected at the end of the
+/// list, and is selected there again afterwards.
 pub fn append_selected<T: Selectable>(list: &mut Vec<T>, values: impl Iterator<Item = (GroupId, T)>) {
     let mut current = GROUP_ONE;
     for (group, value) in values {
@@ -40,7 +42,7 @@ pub fn append_selected<T: Selectable>(list: &mut Vec<T>, values: impl Iterator<I
     list.extend((current != GROUP_ONE).then(|| T::selector(GROUP_ONE)));
 }
 
-/// Empties such a list, and returns each value with its group.
+/// Drains a list that `append_selected` has built, and returns each value with its group.
 pub fn drain_selected<T: Selectable>(list: &mut Vec<T>) -> impl Iterator<Item = (GroupId, T)> {
     let mut current = GROUP_ONE;
     list.drain(..).filter_map(move |value| match value.selects() {
@@ -52,7 +54,7 @@ pub fn drain_selected<T: Selectable>(list: &mut Vec<T>) -> impl Iterator<Item = 
     })
 }
 
-/// The group that one end of a ring is at. Each end keeps its own.
+/// The group that is currently selected at one end of a ring. Each end has its own `Selection`.
 #[derive(Clone, Copy, Debug)]
 pub struct Selection(GroupId);
 
@@ -63,7 +65,8 @@ impl Default for Selection {
 }
 
 impl Selection {
-    /// Pushes a value of `group`, or gives it back when the ring is full. Two free places are always enough.
+    /// Pushes a value of `group`, or returns it as the error if the ring is full. Space for two values is
+    /// always enough.
     #[inline]
     pub fn push<T: Selectable>(&mut self, ring: &mut Producer<T>, group: GroupId, value: T) -> Result<(), T> {
         if self.0 != group {

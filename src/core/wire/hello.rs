@@ -11,7 +11,7 @@ use thiserror::Error;
 
 /// First bytes of a packet.
 const MAGIC: u32 = u32::from_le_bytes(*b"QRH1");
-/// Version of the whole peer protocol: handshake, frames, heads.
+/// The version of the whole peer protocol: handshake, frames and message headers.
 pub const VERSION: u16 = super::frame::VERSION;
 /// Bytes of a packet before its content.
 const PREFIX: usize = 8;
@@ -20,7 +20,7 @@ pub(crate) const CONTENT_MAX: usize = 512;
 /// Bytes of a hello's content.
 const HELLO: usize = 72;
 
-/// The sender wants frames hidden, not only authentic. If either does, both do.
+/// The sender wants frames encrypted as well as authenticated. If either side asks for it, both encrypt.
 pub const CAPABILITY_ENCRYPT: u64 = 1;
 /// The sender's keys are post-quantum. Both sides must agree; this bit only gives a mismatch a clear message.
 pub const CAPABILITY_POST_QUANTUM: u64 = 2;
@@ -33,10 +33,10 @@ pub const CAPABILITY_LEVEL_SHIFT: u32 = 8;
 /// The capability bits from here to bit 23 hold the number of the sender's shard.
 pub const CAPABILITY_SHARD_SHIFT: u32 = 16;
 
-/// Who somebody says to be.
+/// The identity that a node claims before it is authenticated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Hello {
-    /// Its name in the cluster.
+    /// The sender's id in the cluster.
     pub node: NodeId,
     /// The cluster that the sender belongs to.
     pub cluster: ClusterId,
@@ -44,7 +44,7 @@ pub struct Hello {
     pub fingerprint: Fingerprint,
     /// `CAPABILITY_*`. Unknown bits are ignored.
     pub capabilities: u64,
-    /// Which of its lives this is.
+    /// The sender's incarnation, which identifies the current run of its process.
     pub incarnation: u64,
 }
 
@@ -52,21 +52,22 @@ pub struct Hello {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum RefusalCode {
-    /// Another version of the peer protocol.
+    /// The two sides speak different versions of the peer protocol.
     Version = 1,
     /// The two sides belong to different clusters.
     Cluster = 2,
     /// Settings that must be equal differ.
     Fingerprint = 3,
-    /// No such member.
+    /// The claimed id is not a member's.
     UnknownNode = 4,
-    /// The node with the higher id makes the connection.
+    /// The wrong side has dialled. The node with the higher id must open the connection.
     Direction = 5,
     /// The static key is not the one that the configuration lists.
     Key = 6,
-    /// The cryptographic handshake did not open.
+    /// The cryptographic handshake failed.
     Handshake = 7,
-    /// The node is in an earlier life than one that was met before: it has forgotten what it promised since.
+    /// The node has an older incarnation than one that was seen before, so it has forgotten the promises that
+    /// it made since.
     StaleIncarnation = 8,
     /// The member does not support the group's feature level.
     Level = 9,
@@ -86,37 +87,37 @@ const CODES: [RefusalCode; 9] = [
 /// A handshake packet.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Packet {
-    /// Who the sender says to be.
+    /// The identity that the sender claims.
     Hello(Hello),
     /// A hello of a version that this node does not read.
     OtherVersion(u16),
     /// A message of the Noise handshake.
     Noise(Vec<u8>),
-    /// The acceptor has taken the dialer in: frames follow.
+    /// The acceptor has admitted the dialer. Frames follow.
     Ready,
     /// The sender's part of the ML-KEM key agreement ([`Exchange`](crate::crypto::Exchange)).
     Share(Vec<u8>),
     /// The sender's ML-DSA signature of the handshake.
     Proof(Cosignature),
-    /// The sender hangs up.
+    /// The sender refuses the connection and closes it.
     Refuse {
-        /// Why; `None` for a code of a later version.
+        /// The reason, or `None` for a code that this version does not know.
         code: Option<RefusalCode>,
         /// The reason, as printable text for operators.
         text: String,
     },
 }
 
-/// The bytes are no packet.
+/// Why bytes are not a valid handshake packet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum PacketError {
-    /// Not the protocol of peers.
+    /// The other side does not speak the peer protocol.
     #[error("the other side does not speak the peer protocol (bytes {0:08x}): is the address a client port?")]
     Magic(u32),
     /// The packet's kind, length or content is invalid.
     #[error("malformed handshake packet of kind {kind} and {length} bytes")]
     Malformed {
-        /// What it says to be.
+        /// The kind in the packet's prefix.
         kind: u8,
         /// The length of its content, in bytes.
         length: usize,
@@ -178,9 +179,11 @@ impl Packet {
         assert!(length <= content_max(out[start + 4]));
         out[start + 6..start + 8].copy_from_slice(&(length as u16).to_le_bytes());
     }
-    /// Takes a packet off the front, if one is there whole. Also says how many bytes it had.
+    /// Decodes the packet at the start of `bytes`, and returns it with its length. Returns `None` if the
+    /// packet is still incomplete.
     pub fn decode(bytes: &[u8]) -> Result<Option<(Packet, usize)>, PacketError> {
-        // What cannot become a packet is refused at its first wrong byte: a client of another protocol does not wait for a time-out.
+        // Reject a wrong magic number at its first wrong byte, so that a client of another protocol need not
+        // wait for a timeout.
         let seen = bytes.len().min(4);
         if bytes[..seen] != MAGIC.to_le_bytes()[..seen] {
             let mut found = [0; 4];
@@ -247,7 +250,8 @@ impl Hello {
     }
 }
 
-/// Text that a stranger chose must not move an operator's cursor.
+/// Replaces control characters with spaces, so that text from an unauthenticated peer cannot control an
+/// operator's terminal.
 fn printable(text: &[u8]) -> String {
     String::from_utf8_lossy(text).chars().map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
@@ -278,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn packets_read_back_and_a_part_of_one_is_no_packet_yet() {
+    fn packets_round_trip_and_a_partial_packet_is_incomplete() {
         for packet in packets() {
             let mut bytes = Vec::new();
             packet.encode(&mut bytes);
@@ -299,14 +303,14 @@ mod tests {
     }
 
     #[test]
-    fn another_protocol_is_told_at_its_first_byte() {
+    fn another_protocol_is_rejected_at_its_first_byte() {
         assert_eq!(Packet::decode(b"*1\r\n"), Err(PacketError::Magic(0x2a31_0d0a)));
         assert_eq!(Packet::decode(b"G"), Err(PacketError::Magic(0x4700_0000)));
     }
 
     proptest! {
         #[test]
-        fn any_bytes_are_survived(bytes in prop::collection::vec(any::<u8>(), 0..100), which in 0..8usize, at: prop::sample::Index) {
+        fn arbitrary_bytes_cause_no_panic(bytes in prop::collection::vec(any::<u8>(), 0..100), which in 0..8usize, at: prop::sample::Index) {
             let _ = Packet::decode(&bytes);
             let mut packet = Vec::new();
             packets()[which].encode(&mut packet);

@@ -19,27 +19,23 @@ pub enum Message {
         /// An encoded [`protocol::honeybadger::Message`](quorate_consensus::honeybadger::Message).
         payload: Body,
     },
-    /// How far the sender is.
+    /// The sender's progress.
     Status {
         /// The sender has durably logged the results of all epochs below this one.
         next: u64,
-        /// The highest epoch that it knows to have begun.
+        /// The highest epoch that the sender knows to have begun.
         begun: u64,
         /// Whether the receiver should answer with its own status.
         wants_reply: bool,
     },
     /// Asks for the receiver's steps in an epoch again.
     Resend {
-        /// The epoch.
         epoch: u64,
         /// The proposers whose shards the sender no longer needs.
         delivered: NodeSet,
     },
     /// A signed batch that the sender could not get decided. The receiver proposes it too.
-    Request {
-        /// The batch.
-        batch: Batch,
-    },
+    Request { batch: Batch },
     /// Asks in which epochs the receiver has voted, to find a read index.
     ReadQuery {
         /// The sender's incarnation.
@@ -78,50 +74,42 @@ pub enum Message {
         digests: Body,
     },
     /// A message about checkpoints, state transfer or a change of members.
-    Checkpointing {
-        /// The encoded message.
-        body: Body,
-    },
+    Checkpointing { body: Body },
 }
 
-/// What a replica must not forget. A record with a `place` leaves the log when compaction reaches that slot.
+/// A log record of the protocol state that a replica must not forget. A record with a `place` is removed when
+/// compaction reaches that slot.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Note {
     /// The replica's own proposal, before encryption.
     Proposed {
-        /// Its place in the log.
+        /// The slot under which the record is stored.
         place: Slot,
-        /// The epoch.
         epoch: u64,
         /// The encoded proposal.
         proposal: Body,
     },
-    /// A step that binds the replica.
+    /// A step that the replica has sent, and must not contradict after a restart.
     Sent {
-        /// Its place in the log.
+        /// The slot under which the record is stored.
         place: Slot,
-        /// The epoch.
         epoch: u64,
         /// As in [`Message::Step`].
         payload: Body,
     },
     /// The replica takes no more part in the epochs below this one, and their records may be gone.
     Retired {
-        /// Its place in the log.
+        /// The slot under which the record is stored.
         place: Slot,
         /// The first epoch that is not retired.
         epoch: u64,
     },
     /// A decided entry.
-    Decided {
-        /// The entry.
-        entry: Entry,
-    },
+    Decided { entry: Entry },
     /// A record about checkpoints or a change of members.
     Checkpointing {
-        /// Its place in the log.
+        /// The slot under which the record is stored.
         slot: Slot,
-        /// The encoded record.
         body: Body,
     },
 }
@@ -159,14 +147,14 @@ impl Message {
             | Message::Fetch { .. } => false,
         }
     }
-    /// Whether the receiver may have to log much because of it.
+    /// Returns whether the receiver may have to write a lot to its log to process this message.
     pub(super) fn needs_log_space(&self) -> bool {
         matches!(self, Message::Step { .. } | Message::Entries { .. }) && self.is_bulk()
     }
 }
 
 impl Note {
-    /// The slot at which the record stands in the log.
+    /// Returns the slot under which the record is stored in the log.
     pub(crate) fn place(&self) -> Slot {
         match self {
             Note::Proposed { place, .. } | Note::Sent { place, .. } | Note::Retired { place, .. } => *place,

@@ -1,4 +1,5 @@
-//! How a membership carries its [`Dealing`]. The catalog uses the same encoding.
+//! The encoding of a membership's [`Dealing`], which holds its threshold keys. The catalog uses the same
+//! encoding.
 //!
 //! ```text
 //! dealing   length u16 · bytes      (present if bit 6 of the encoded `faulty` is set; from feature level 3 on)
@@ -20,13 +21,13 @@ impl From<&Membership> for Recipients {
 }
 
 impl Membership {
-    /// Whether it carries threshold keys for exactly its members.
+    /// Returns whether the membership carries threshold keys for exactly its members.
     pub fn is_dealt(&self) -> bool {
         self.dealing.as_ref().is_some_and(|dealing| dealing.is_for(self))
     }
 }
 
-/// The encoded `faulty`.
+/// Encodes `faulty`, with the flag that says whether a dealing follows.
 pub fn flagged(faulty: u8, dealing: Option<&Dealing>) -> u8 {
     if dealing.is_some() { faulty | HAS_DEALING } else { faulty }
 }

@@ -1,7 +1,8 @@
 //! [`MemberId`]: the wide id of a node, which a cluster never reuses.
 //!
-//! Messages, records and quorums name a node by its *position*, a [`NodeId`] from 1 to 63, so that a set of nodes is one word. A position
-//! is free again when its node has left. Its *generation* counts the holders, and both together are the member id. In generation 0 the id
+//! Messages, records and quorums name a node by its *position*, a [`NodeId`] from 1 to 63, so that a set of
+//! nodes fits one `u64`. A position is free again when its node has left. The *generation* counts the earlier
+//! holders of a position, and position and generation together form the member id. In generation 0 the id
 //! equals the position.
 
 use crate::base::NodeId;
@@ -24,7 +25,6 @@ impl MemberId {
         let position = Some(u32::from(position.0)).filter(|position| (1..=POSITIONS).contains(position))?;
         generation.checked_mul(POSITIONS)?.checked_add(position).map(MemberId)
     }
-    /// The id as a number.
     pub fn get(self) -> u32 {
         self.0
     }
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_go_round_the_positions() {
+    fn ids_cycle_through_the_positions() {
         for (id, position, generation) in
             [(1, 1, 0), (63, 63, 0), (64, 1, 1), (100, 37, 1), (u32::MAX, 3, 68_174_084)]
         {

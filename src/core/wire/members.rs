@@ -1,20 +1,21 @@
-//! The replicated membership of a group. An [`ReconfigRequest`] is a reconfiguration request:
-//! the operator signs it, the log orders it like any batch, and it lists the whole next [`Membership`].
-//! [`Members`] is the membership as the replicated state holds it.
+//! The replicated membership of a group. A [`ReconfigRequest`] changes it: the operator signs the request,
+//! the log orders it like any batch, and it lists the whole next [`Membership`]. [`Members`] is the
+//! membership as the replicated state holds it.
 //!
 //! The store and the protocol core each keep a [`Members`] and update it by the same rule, as they do for
-//! sequence numbers ([`super::sequence`]). Each membership is an *epoch*. Epochs count from 0; the members of
-//! epoch 0 are listed in the configuration and not in the state.
+//! sequence numbers ([`super::sequence`]). The period of one membership is an *epoch*. Epochs count from 0;
+//! the members of epoch 0 are listed in the configuration and not in the state. A *position* is a node id
+//! from 1 to 63, which a later node may take over under a higher *wide id*.
 //!
 //! ```text
-//! amendment   cluster 16 · window u64 · checkpoints u64 · membership · in a post-quantum cluster, the operator's cosignature
+//! request     cluster 16 · window u64 · checkpoints u64 · membership · in a post-quantum cluster, the operator's cosignature
 //! membership  epoch u64 · faulty u8 · retired u64 · operator's signing key 32 · members u8 · member... · clients u8 · client...
-//!             · if bit 0 of `retired` is set: count u8 · member id u32...      (positions rise; from feature level 3 on)
+//!             · if bit 0 of `retired` is set: count u8 · member id u32...      (positions ascending; from feature level 3 on)
 //!             · if bit 7 of `faulty` is set: roles      (from feature level 3 on)
 //!             · if bit 6 of `faulty` is set: length u16 · dealing      (from feature level 3 on)
 //! roles       learners u64 · witnesses u64 · outgoing u64 · leaving u64 · staged u64 · length u8 (or 255 and length u16) · approval
-//! member      id u8 · key 32 · signing key 32 · (length u8 · address) for peers, clients and the admin endpoint     (ids rise)
-//! client      id u8 · key 32 · signing key 32      (ids rise)
+//! member      id u8 · key 32 · signing key 32 · (length u8 · address) for peers, clients and the admin endpoint     (ids ascending)
+//! client      id u8 · key 32 · signing key 32      (ids ascending)
 //! state       1 u8 if a membership is in force, else 0 · (slot u64 · length u32 · membership)... · the same for the next one
 //! ```
 
@@ -35,10 +36,10 @@ use bytes::BufMut;
 /// Longest address of a member, in bytes.
 pub const ADDRESS_BYTES_MAX: usize = 255;
 
-/// Ids of members are below it (`config::limits::NODES_MAX` says the same to people).
+/// The exclusive upper bound on the positions of members: one above `limits::NODES_MAX`.
 const IDS: u8 = 64;
 
-/// Bytes of a state's encoding at most: two memberships of the longest members.
+/// The largest encoding of `Members`, in bytes: two memberships of the maximum size.
 pub(crate) const STATE_BYTES_MAX: usize = 2
     * (1 + 8
         + 4
@@ -50,65 +51,68 @@ pub(crate) const STATE_BYTES_MAX: usize = 2
         + super::roles::ROLES_BYTES_MAX
         + 2
         + DEALING_BYTES_MAX);
-/// The bit of the encoded `retired` set, which no node has, that announces wide ids.
+/// The bit of the encoded `retired` set that announces wide ids. No node has position 0, so this bit is free.
 const HAS_WIDE_IDS: u64 = 1;
 /// The bit of the encoded `faulty` that announces roles.
 const HAS_ROLES: u8 = 0x80;
 
-/// A replica as the group's own state knows it.
+/// A replica as the group's replicated state records it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member {
-    /// Its position. [`Membership::id_at`] gives its id.
+    /// The member's position. [`Membership::id_at`] gives its wide id.
     pub id: NodeId,
-    /// Its static key, by which links know it. In a post-quantum cluster, the fingerprint that includes its ML-DSA key.
+    /// The static key that authenticates the member's peer connections. In a post-quantum cluster, it is the
+    /// fingerprint that includes the ML-DSA key.
     pub key: PublicKey,
-    /// The key that it signs with.
+    /// The public key for the member's signatures.
     pub signing_key: VerifyingKey,
-    /// Where other nodes reach it.
+    /// The address that other nodes connect to.
     pub peer: String,
     /// The address that clients connect to.
     pub client: String,
-    /// Where operators reach it: its service plane. Empty where nobody else is to know.
+    /// The address of the member's admin endpoint. Empty if it is not published to other nodes.
     pub admin: String,
 }
 
 /// A client that an operator has admitted to talk to all members directly, instead of through one node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NativeClient {
-    /// Its name, above those of all possible members.
+    /// The client's id, which is above all positions of members.
     pub id: NodeId,
     /// The client's static public key, for the handshake.
     pub key: PublicKey,
-    /// The public half of the key that it signs with.
+    /// The public key for the client's signatures.
     pub signing_key: VerifyingKey,
 }
 
-/// The replicas of one epoch. By default there are none.
+/// The replicas of one epoch. The default value has none.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Membership {
-    /// Rises by one with each.
+    /// The epoch's number, which increases by one with each membership.
     pub epoch: u64,
-    /// How many of them may lie.
+    /// How many members may be Byzantine (`f`).
     pub faulty: u8,
     /// The positions whose last holder has left. Only a node with a higher id can take one.
     pub retired: NodeSet,
-    /// The id of the current or last holder of each position, where it differs from the position. By rising position.
+    /// The id of the current or last holder of each position, where it differs from the position. Sorted by
+    /// position.
     pub wide_ids: Vec<MemberId>,
-    /// Whose signature brings the next epoch.
+    /// The operator's key, which must sign the request for the next epoch.
     pub operator: VerifyingKey,
-    /// Rising by id.
+    /// The members, in ascending order of id.
     pub members: Vec<Member>,
-    /// Who may ask them beside the members' own clients. Rising by id.
+    /// The native clients, which may send requests to the members directly. In ascending order of id.
     pub clients: Vec<NativeClient>,
     /// The members that do not vote. This and the following fields are empty except under `Reconfiguration::Joint`.
     pub learners: NodeSet,
-    /// The members without a state machine. A member is a witness for life or never.
+    /// The members without a state machine. A member never becomes or ceases to be a witness.
     pub witnesses: NodeSet,
     /// In a joint configuration, the old voters.
     pub outgoing: NodeSet,
     /// The old voters that are removed when the joint configuration ends.
     pub leaving: NodeSet,
-    /// The learners that the node promotes once they have caught up. The core only carries this field and the next.
+    /// The learners that the node promotes once they have caught up. The protocol core carries this field and
+    /// the next without interpreting them.
     pub staged: NodeSet,
     /// The operator's approval of the members: at most two signatures. The node defines and checks it.
     pub approval: Vec<u8>,
@@ -126,16 +130,16 @@ impl Member {
     pub fn modelled(id: NodeId, signing_key: VerifyingKey) -> Member {
         Member { key: PublicKey([id.0; 32]), signing_key, ..Member::bare(id) }
     }
-    /// Its entries in a list of signing keys: the Ed25519 key and, in a post-quantum cluster, the fingerprint.
+    /// Returns the member's entries in a list of signing keys: the Ed25519 key and, in a post-quantum
+    /// cluster, the fingerprint.
     pub(crate) fn listed_keys(&self) -> impl Iterator<Item = (NodeId, VerifyingKey)> + use<> {
         std::iter::once((self.id, self.signing_key)).chain(self.key.identity_entry(self.id))
     }
 }
 
-/// Whose word counts in an epoch, and how many of them may lie.
+/// The voters of an epoch, and how many of them may be Byzantine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct VoterSet {
-    /// The epoch's number.
     pub epoch: u64,
     /// The members that vote in this epoch.
     pub nodes: NodeSet,
@@ -143,15 +147,18 @@ pub struct VoterSet {
     pub faulty: u8,
 }
 
-/// What an operator signs to change the members: the next membership whole, so that nobody need know the present one to read it. It is
-/// worth something in one place only: the cluster that it names, the group that its batch's signature names, and there as what follows
-/// the epoch before its own.
+/// The request that an operator signs to change the members. It lists the whole next membership, so it can be
+/// read without knowing the current one.
+///
+/// It is valid in one place only: in the cluster that it names, in the group that its batch's signature
+/// names, and there only directly after the epoch that precedes its own.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ReconfigRequest {
     /// The cluster for which the request is valid.
     pub cluster: ClusterId,
-    /// The group's window and the distance of its checkpoints, by which the slot is found at which it takes effect. Replicas order
-    /// no amendment that names others than theirs, so stores need not know them.
+    /// The group's window of slots in flight. Together with `checkpoint_every`, it determines the slot at
+    /// which the request takes effect. Replicas order a request only if both values match their settings, so
+    /// stores need not know those settings.
     pub window: u64,
     /// The number of slots between checkpoints. Like `window`, it must match the group's.
     pub checkpoint_every: u64,
@@ -159,25 +166,26 @@ pub struct ReconfigRequest {
     pub membership: Membership,
 }
 
-/// An amendment as its operator hands it in.
+/// A reconfiguration request as the operator submits it.
 ///
 /// ```text
-/// number u64 · signature 64 · amendment
+/// number u64 · signature 64 · request
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Signed {
-    /// Of two for one epoch the later has the higher one.
+    /// Of two requests for the same epoch, the later one has the higher number.
     number: u64,
     signature: Signature,
     reconfig: Vec<u8>,
 }
 
-/// What a state knows of its members: nothing in epoch 0.
+/// The current and the pending membership, as the replicated state holds them. In epoch 0 it has no current
+/// membership.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Members {
-    /// In force above this slot.
+    /// The current membership, and the slot above which it is in force.
     now: Option<(Slot, Membership)>,
-    /// In force once this slot is behind.
+    /// The pending membership, and the last slot before it takes effect.
     next: Option<(Slot, Membership)>,
 }
 
@@ -186,7 +194,8 @@ impl Membership {
     pub fn nodes(&self) -> NodeSet {
         self.members.iter().map(|member| member.id).collect()
     }
-    /// The id of the node that holds a position, or held it last. Panics unless the position is from 1 to 63.
+    /// Returns the id of the node that holds a position, or held it last. Panics unless the position is from
+    /// 1 to 63.
     pub fn id_at(&self, position: NodeId) -> MemberId {
         let wide = self.wide_ids.iter().find(|id| id.position() == position).copied();
         wide.or(MemberId::at(position, 0)).expect("it is a position")
@@ -231,23 +240,24 @@ impl Membership {
     pub fn voter_set(&self) -> VoterSet {
         VoterSet { epoch: self.epoch, nodes: self.nodes(), faulty: self.faulty }
     }
-    /// Everybody whose signature counts: members, native clients and the operator.
+    /// Returns the keys of everyone whose signature counts: members, native clients and the operator.
     pub fn signing_keys(&self) -> impl Iterator<Item = (NodeId, VerifyingKey)> {
         let members = self.members.iter().flat_map(Member::listed_keys);
         let clients = self.clients.iter().map(|client| (client.id, client.signing_key));
         members.chain(clients).chain([(OPERATOR, self.operator)])
     }
-    /// Whether its clients are the cluster's nodes, as in a group other than group 1. Those have no link keys of their own.
+    /// Returns whether the listed clients are the cluster's nodes, as in a group other than group 1. Such
+    /// clients have no link keys of their own.
     fn has_nodes_as_clients(&self) -> bool {
         self.clients.first().is_some_and(|client| client.key.0 == [0; 32])
     }
-    /// Stands for all of it.
+    /// Returns the digest of the whole encoded membership.
     pub fn digest(&self) -> Digest {
         let mut bytes = Vec::new();
         self.encode(&mut bytes);
         Digest::of(&bytes)
     }
-    /// Appends its bytes.
+    /// Appends the encoding to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         out.put_u64_le(self.epoch);
         let faulty = member_dealing::flagged(self.faulty, self.dealing.as_ref());
@@ -279,8 +289,9 @@ impl Membership {
         }
         member_dealing::put(out, self.dealing.as_ref());
     }
-    /// Reads one off the front. `None` where no encoding could be so, or no group could be: too few members for the liars that it is
-    /// to bear, ids that do not rise, an id or a key for two.
+    /// Decodes a membership from the start of `bytes`, and advances past it. Returns `None` if the encoding
+    /// or the membership is invalid: too few members to tolerate `faulty` Byzantine ones, ids that are not
+    /// ascending, or an id or key that is used twice.
     pub fn take(bytes: &mut &[u8]) -> Option<Membership> {
         let (epoch, [faulty]) = (u64::from_le_bytes(array(bytes)?), array(bytes)?);
         let bits = u64::from_le_bytes(array(bytes)?);
@@ -353,13 +364,15 @@ impl Member {
 }
 
 impl ReconfigRequest {
-    /// The operator's batch, not signed. Each epoch's amendments count as a life of the operator's own.
+    /// Returns the request as an unsigned batch from the operator. The origin's incarnation is the requested
+    /// epoch, so each epoch has its own sequence numbers.
     pub fn batch(&self, number: u64) -> Batch {
         let origin = Origin { node: OPERATOR, lane: 0, boot: self.membership.epoch };
         let body = Body::new(self.encode().into());
         Batch { origin, sequence: number, min_pending: number, body, ..Batch::default() }
     }
-    /// The batch with the operator's signature of [`ReconfigRequest::batch`]. A batch has no field for the cosignature, so it ends the body.
+    /// Returns the batch with the operator's signature of [`ReconfigRequest::batch`]. A batch has no field
+    /// for the cosignature, so the cosignature is appended to the body.
     pub fn batch_with(&self, number: u64, signature: &HybridSignature) -> Batch {
         let body = Body::new([&self.encode(), signature.cosignature.bytes()].concat().into());
         Batch { signature: signature.classical, body, ..self.batch(number) }
@@ -371,7 +384,7 @@ impl ReconfigRequest {
         let request = Batch { body: Body::new(batch.body.bytes().slice(..length)), ..batch.clone() };
         keys.verify_both(OPERATOR, &signed_batch(group, &request), &batch.signature, &cosignature)
     }
-    /// Its bytes: the body of the operator's batch.
+    /// Encodes the request as the body of the operator's batch.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = self.cluster.0.to_vec();
         out.put_u64_le(self.window);
@@ -379,7 +392,7 @@ impl ReconfigRequest {
         self.membership.encode(&mut out);
         out
     }
-    /// Reads it back. `None` when no group could be so.
+    /// Decodes a request. Returns `None` if the encoding or the requested membership is invalid.
     pub fn decode(bytes: &[u8]) -> Option<ReconfigRequest> {
         ReconfigRequest::split(bytes).map(|(reconfig, _)| reconfig)
     }
@@ -392,19 +405,20 @@ impl ReconfigRequest {
         let whole = 0 < checkpoint_every && (window == 0 || !membership.has_roles());
         whole.then_some((ReconfigRequest { cluster, window, checkpoint_every, membership }, cosignature))
     }
-    /// The last slot of the old epoch, if it is ordered at `slot`: the first checkpoint a whole window above. Whoever has not executed
-    /// the amendment has its window below that, so nobody takes part in a later slot without knowing of it.
+    /// Returns the last slot of the old epoch, if the request is ordered at `slot`: the first checkpoint that
+    /// is at least a whole window later. The window of a replica that has not executed the request ends below
+    /// that slot, so no replica takes part in a later slot without knowing of the change.
     fn boundary(&self, slot: Slot) -> Option<Slot> {
         slot.0.checked_add(self.window)?.checked_next_multiple_of(self.checkpoint_every).map(Slot)
     }
 }
 
 impl Signed {
-    /// Signs an amendment for a group of the cluster that it names.
+    /// Signs a request for a group of the cluster that the request names.
     pub fn new(reconfig: &ReconfigRequest, number: u64, group: GroupId, key: &SigningKey) -> Signed {
         Signed::with(reconfig, number, &key.sign_hybrid(&signed_batch(group, &reconfig.batch(number))))
     }
-    /// An amendment with the operator's signature of its batch.
+    /// Combines a request with the operator's signature of its batch.
     pub fn with(reconfig: &ReconfigRequest, number: u64, signature: &HybridSignature) -> Signed {
         let batch = reconfig.batch_with(number, signature);
         Signed { number, signature: batch.signature, reconfig: batch.body.bytes().to_vec() }
@@ -420,13 +434,14 @@ impl Signed {
         out.put_slice(&self.reconfig);
         out
     }
-    /// Reads the batch that it is to become. `None` when it is no amendment; its signature is not looked at.
+    /// Decodes a submitted request into its batch. Returns `None` if the bytes are not a valid request. It
+    /// does not verify the signature.
     pub fn decode(mut bytes: &[u8]) -> Option<Batch> {
         let number = u64::from_le_bytes(array(&mut bytes)?);
         let classical = Signature(array(&mut bytes)?);
         let (reconfig, cosignature) = ReconfigRequest::split(bytes)?;
         let batch = reconfig.batch_with(number, &HybridSignature { classical, cosignature });
-        // One amendment has one form: what is signed is what was sent.
+        // Require the canonical encoding, so that the signed bytes are exactly the bytes that were sent.
         (*batch.body.bytes() == *bytes).then_some(batch)
     }
 }
@@ -436,24 +451,24 @@ impl Members {
     pub fn at(slot: Slot, membership: Membership) -> Members {
         Members { now: Some((slot, membership)), next: None }
     }
-    /// The epoch in force after what has been applied.
+    /// Returns the epoch that is in force after the applied entries.
     pub fn epoch(&self) -> u64 {
         self.now.as_ref().map_or(0, |(_, now)| now.epoch)
     }
-    /// The membership in force and the slot above which it is; none in epoch 0.
+    /// Returns the current membership and the slot above which it is in force. `None` in epoch 0.
     pub fn now(&self) -> Option<&(Slot, Membership)> {
         self.now.as_ref()
     }
-    /// The next membership and the last slot before it, while one is to come.
+    /// Returns the pending membership and the last slot before it, if there is one.
     pub fn next(&self) -> Option<&(Slot, Membership)> {
         self.next.as_ref()
     }
-    /// Whether nothing was ever changed.
+    /// Returns whether the membership has never been changed.
     pub fn is_empty(&self) -> bool {
         *self == Members::default()
     }
-    /// Takes an operator's batch that stands at `slot`; whether it has an effect. One for another epoch than the next has none, nor one
-    /// while another is to come, nor one that calls back who has left.
+    /// Applies the operator's batch at `slot`, and returns whether it has an effect. It has none if it is not
+    /// for the next epoch, if another change is pending, or if it reuses the id of a node that has left.
     pub fn reconfigure(&mut self, slot: Slot, body: &[u8]) -> bool {
         let Some(reconfig) = ReconfigRequest::decode(body) else { return false };
         let Some(boundary) = reconfig.boundary(slot) else { return false };
@@ -466,13 +481,15 @@ impl Members {
         }
         takes_effect
     }
-    /// The positions that get a new holder above `slot`. Call it before `reach`.
+    /// Returns the positions that get a new holder above `slot`. Call it before `reach`.
     ///
-    /// The sessions of the previous holders must be forgotten then, or a Byzantine one could have left an incarnation so high that all
-    /// batches of its successor are stale. None of their batches can be ordered again, because their keys were revoked an epoch ago.
+    /// The sessions of the previous holders must be forgotten then. Otherwise a Byzantine holder could have
+    /// left an incarnation so high that all batches of its successor are stale. None of their batches can be
+    /// ordered again, because their keys were revoked an epoch ago.
     ///
-    /// Where nodes are clients too, a node can return with the same key, and its old batches must stay duplicates. There these are the
-    /// positions that have no key in the next epoch. Such an epoch lies between any two holders.
+    /// In a group whose clients are nodes, a node can return with the same key, and its old batches must
+    /// remain duplicates. There the result is the positions that have no key in the next epoch. Such an epoch
+    /// lies between any two holders of a position.
     pub fn taken_over_after(&self, slot: Slot) -> NodeSet {
         match (&self.now, &self.next) {
             (_, Some((boundary, next))) if *boundary == slot && next.has_nodes_as_clients() => {
@@ -492,7 +509,7 @@ impl Members {
         let clients = if has_clients { positions } else { NodeSet::default() };
         positions.iter().chain(clients.iter().map(client_position))
     }
-    /// Everything up to `slot` has been applied. Whether another epoch begins above it.
+    /// Records that all entries up to `slot` have been applied. Returns whether a new epoch begins above it.
     pub fn reach(&mut self, slot: Slot) -> bool {
         let begins = self.next.as_ref().is_some_and(|(boundary, _)| *boundary == slot);
         if begins {
@@ -500,7 +517,7 @@ impl Members {
         }
         begins
     }
-    /// Appends its bytes; none for epoch 0.
+    /// Appends the encoding, which is empty if the membership has never been changed.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         if self.is_empty() {
             return;
@@ -522,7 +539,7 @@ impl Members {
         self.encode(&mut out);
         out
     }
-    /// Reads them back.
+    /// Decodes the result of `encode`.
     pub fn decode(mut bytes: &[u8]) -> Option<Members> {
         if bytes.is_empty() {
             return Some(Members::default());
@@ -655,7 +672,7 @@ mod tests {
     }
 
     #[test]
-    fn an_amendment_takes_effect_at_the_first_checkpoint_a_window_above_its_slot() {
+    fn a_reconfiguration_takes_effect_at_the_first_checkpoint_a_window_above_its_slot() {
         let mut members = Members::default();
         let first = membership(1, 1..=5, 0);
         assert!(members.reconfigure(Slot(5), &reconfig(first.clone())));
@@ -670,7 +687,7 @@ mod tests {
     }
 
     #[test]
-    fn one_at_a_time_in_order_and_nobody_comes_back() {
+    fn reconfigurations_apply_one_at_a_time_in_order_and_reuse_no_id() {
         let mut members = Members::default();
         let refused = |members: &mut Members, membership| {
             let before = members.clone();
@@ -691,7 +708,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_that_cannot_be_are_not_read() {
+    fn invalid_memberships_are_not_decoded() {
         let sound = membership(1, 1..=4, 0);
         assert!(ReconfigRequest::decode(&reconfig(sound.clone())).is_some());
         let bad = |change: &dyn Fn(&mut Membership)| {
@@ -715,7 +732,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_operator_hands_in_is_read_as_it_was_signed_and_in_no_other_form() {
+    fn a_signed_request_is_decoded_only_in_its_canonical_form() {
         let (key, number) = (SigningKey::from_entropy([3; 32]), 77);
         let membership = membership(4, 1..=4, 0);
         let reconfig =
@@ -737,7 +754,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_survives_its_bytes_and_no_cut_does() {
+    fn members_round_trip_and_every_truncation_is_refused() {
         let mut members = Members::default();
         assert_eq!((members.bytes(), Members::decode(&[])), (Vec::new(), Some(Members::default())));
         members.reconfigure(Slot(1), &reconfig(membership(1, 1..=4, 0)));

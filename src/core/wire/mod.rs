@@ -8,8 +8,8 @@
 //! - `frame`, `sealer`, `opener`: the frame format, and how frames are built and verified.
 //! - `opened`: the type of a message that was authenticated and well formed.
 //!
-//! Headers ("heads") are flat rkyv archives at 16-byte aligned offsets. Bodies are raw bytes, identified by
-//! their digests.
+//! Headers are flat rkyv archives at 16-byte aligned offsets. Bodies are raw bytes, identified by their
+//! digests.
 
 pub mod bft;
 pub mod codec;
@@ -62,7 +62,7 @@ pub use entry::{Batch, Entry, EntryKind};
 pub use opened::Opened;
 pub use record::Record;
 
-/// What a replica tells another.
+/// A message from one replica to another.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Message {
     /// A message between the replicas of a Raft group.
@@ -75,11 +75,12 @@ pub enum Message {
     HoneyBadger(honeybadger::Message),
     /// A message between the replicas of an eventual group, or from such a replica's store to its core.
     Eventual(crdt::Packet),
-    /// Between fronts and leaders, whatever the protocol.
+    /// A message between a front end and a leader, which is the same for every protocol.
     Forward(forward::Message),
 }
 impl Message {
-    /// Whether whoever takes it in may have to store much: what it says can be said again when there is room for that.
+    /// Returns whether the receiver may have to write a lot to its log to process this message. Such a
+    /// message can be sent again when the log has space.
     pub fn needs_log_space(&self) -> bool {
         match self {
             Message::Raft(raft::Message::Append { .. }) => true,

@@ -4,21 +4,22 @@ use super::Message;
 use crate::base::{GroupId, NodeId};
 use crate::crypto::Check;
 
-/// open -> replica: a message whose frame was authentic and well formed. Only `wire` makes one, by opening a frame.
+/// A message whose frame was authentic and well formed, passed from the `open` agent to the replica. Only
+/// `wire` creates one, by verifying a frame.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Opened {
-    /// Whose key opened the frame.
+    /// The peer whose key authenticated the frame.
     pub from: NodeId,
-    /// The group it is about.
+    /// The group that the message belongs to.
     pub group: GroupId,
     /// The decoded message.
     pub message: Message,
-    /// Of the signatures in it, those that were found to hold on the way.
+    /// The signatures in the message that have already been verified.
     pub checks: Vec<Check>,
     proof: Proof,
 }
 
-/// Cannot be made outside this room.
+/// A private field type, which prevents other modules from constructing an `Opened`.
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Proof;
 
@@ -26,7 +27,8 @@ impl Opened {
     pub(super) fn new(from: NodeId, group: GroupId, message: Message) -> Opened {
         Opened { from, group, message, checks: Vec::new(), proof: Proof }
     }
-    /// For the simulator, whose network carries values and forges none, and for unit tests of rooms that no bytes reach.
+    /// Creates an `Opened` without verification. It is for the simulator, whose network carries values and
+    /// forges none, and for unit tests of modules that never see bytes.
     pub fn assumed(from: NodeId, group: GroupId, message: Message) -> Opened {
         Opened::new(from, group, message)
     }

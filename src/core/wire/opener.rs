@@ -13,28 +13,31 @@ use crate::crypto::DirectionKeys;
 use crate::crypto::link_keys::CIPHER_OVERHEAD;
 use bytes::{Bytes, BytesMut};
 
-/// Whoever keeps a slice keeps the whole frame. So a body stays a slice only of a frame that is at most so many times as long, or short.
-const TIMES_MAX: usize = 4;
-/// Bytes of a short one: a replica keeps thousands of values.
+/// A slice keeps its whole frame in memory. A body is therefore copied, unless its frame is at most this many
+/// times as long as the body, or is no longer than `SHORT`.
+const FRAME_TO_BODY_RATIO_MAX: usize = 4;
+/// The size up to which a frame's bodies are never copied. It is small because a replica keeps thousands of
+/// values.
 const SHORT: usize = 4 << 10;
 
-/// Opens what one peer says over one link.
+/// Verifies and decodes the frames that one peer sends over one link.
 pub struct Opener {
     from: NodeId,
-    /// By lane.
+    /// The keys, indexed by priority.
     keys: [DirectionKeys; 2],
-    /// The next frame's number, by lane.
+    /// The expected counter of the next frame, indexed by priority.
     counters: [u64; 2],
-    /// Of the frame that is being opened; kept for its capacity.
+    /// The bodies of the frame that is being decoded. The vector is reused for its capacity.
     bodies: Vec<Body>,
 }
 
 impl Opener {
-    /// For a link that just came up.
+    /// Creates the opener for a newly established link.
     pub fn new(from: NodeId, keys: DirectionKeys) -> Opener {
         Opener { from, keys: keys.split_by_priority(), counters: [0; 2], bodies: Vec::new() }
     }
-    /// Opens a whole frame and appends its messages. After an error the link is to be closed: its counters no longer fit.
+    /// Verifies and decodes a whole frame, and appends its messages to `out`. After an error the link must be
+    /// closed, because its counters are out of step.
     pub fn open(&mut self, frame: Bytes, out: &mut Vec<Opened>) -> Result<Header, FrameError> {
         let header = self.header(&frame)?;
         let payload = self.authenticate(&header, frame)?;
@@ -62,17 +65,17 @@ impl Opener {
         }
         Ok(header)
     }
-    /// Gives table, heads and bodies of an encrypted frame.
-    fn uncover(
+    /// Decrypts a frame, and returns its table, message headers and bodies.
+    fn decrypt_payload(
         &self,
         keys: &DirectionKeys,
         header: &Header,
         mut frame: BytesMut,
     ) -> Result<Bytes, FrameError> {
-        let hidden = &frame[HEADER_BYTES..];
+        let ciphertext = &frame[HEADER_BYTES..];
         let sections = header.front() + CIPHER_OVERHEAD;
-        if hidden.len() < sections {
-            return Err(FrameError::Length { sections, length: hidden.len() });
+        if ciphertext.len() < sections {
+            return Err(FrameError::Length { sections, length: ciphertext.len() });
         }
         if 1 << 63 <= header.counter {
             return Err(FrameError::Counter {
@@ -83,14 +86,15 @@ impl Opener {
         let plain = envelope::decrypt(keys, header, &mut frame).ok_or(FrameError::Mac)?;
         Ok(frame.freeze().slice(plain))
     }
-    /// Returns what follows the header. Renewed keys take effect only with a frame that they authenticate.
+    /// Checks the frame's MAC and counter, and returns the bytes after its header. Renewed keys take effect
+    /// only with a frame that they authenticate.
     fn authenticate(&mut self, header: &Header, frame: Bytes) -> Result<Bytes, FrameError> {
         let priority = header.priority as usize;
         let is_renewed = header.counter.checked_sub(self.counters[priority]) == Some(RENEWAL_STEP);
         let renewed = is_renewed.then(|| self.keys[priority].renewed());
         let keys = renewed.as_ref().unwrap_or(&self.keys[priority]);
         let payload = if header.encrypted {
-            self.uncover(keys, header, frame.into())?
+            self.decrypt_payload(keys, header, frame.into())?
         } else {
             frame.slice(HEADER_BYTES..)
         };
@@ -110,7 +114,8 @@ impl Opener {
         *expected += 1;
         Ok(payload)
     }
-    /// Cuts the bodies out and hashes each, once for this node.
+    /// Splits off the bodies and checks each against its digest. This is the only time that this node hashes
+    /// them.
     fn bodies(&mut self, header: &Header, payload: &Bytes) -> Result<(), FrameError> {
         let mut at = header.front();
         for (index, line) in
@@ -123,10 +128,10 @@ impl Opener {
                 return Err(FrameError::Length { sections: len, length: left });
             }
             let mut bytes = payload.slice(at..at + len);
-            if SHORT.max(TIMES_MAX * len) < payload.len() {
+            if SHORT.max(FRAME_TO_BODY_RATIO_MAX * len) < payload.len() {
                 bytes = Bytes::copy_from_slice(&bytes);
             }
-            // An empty body has no line: a message has one encoding.
+            // An empty body must not be in the table, so that a message has only one encoding.
             let body = Some(bytes).filter(|bytes| !bytes.is_empty());
             let body = body.and_then(|bytes| Body::verified(bytes, digest));
             self.bodies.push(body.ok_or(FrameError::Body { index })?);
@@ -140,7 +145,7 @@ impl Opener {
     }
     fn messages(&mut self, header: &Header, payload: &[u8], out: &mut Vec<Opened>) -> Result<(), FrameError> {
         let headers = &payload[header.bodies * TABLE_LINE..header.front()];
-        // The system's allocator aligns frames. Other memory costs one copy of the heads.
+        // The system allocator aligns frames. If a frame is not aligned, its message headers are copied.
         let mut aligned = HeaderBuffer::new();
         let mut headers = if (headers.as_ptr() as usize).is_multiple_of(HEADER_ALIGN) {
             headers

@@ -32,7 +32,7 @@ impl Ballot {
     }
 }
 
-/// A message of a Paxos group. Every message also reports how far its sender is.
+/// A message of a Paxos group. Every message also reports its sender's progress.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Message {
     /// The ballot that the message is about. In `Reject` and the pre-vote messages, the sender's promise.
@@ -51,10 +51,7 @@ pub struct Message {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Kind {
     /// Phase 1a for one slot.
-    Prepare {
-        /// The slot.
-        slot: Slot,
-    },
+    Prepare { slot: Slot },
     /// Phase 1a for all slots.
     PrepareFrom {
         /// The first slot whose accepted value the proposer asks for.
@@ -171,14 +168,14 @@ pub enum Kind {
     },
     /// Chosen values.
     Decided {
-        /// The request's id if this message ends its window, else zero.
+        /// The request's id if this is the last message of the requested window, and zero otherwise.
         ends: u64,
         /// The values, in consecutive slots.
         entries: Vec<Entry>,
     },
     /// A chunk of a snapshot.
     Chunk {
-        /// The request's id if this message ends its window, else zero.
+        /// The request's id if this is the last message of the requested window, and zero otherwise.
         ends: u64,
         /// The snapshot's last slot.
         slot: Slot,
@@ -196,7 +193,6 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The entries that it carries.
     pub fn entries(&self) -> &[Entry] {
         match self {
             Kind::Promise { entries, .. } | Kind::Accept { entries } | Kind::Decided { entries, .. } => {
@@ -205,21 +201,22 @@ impl Kind {
             _ => &[],
         }
     }
-    /// Whether a replica with a full disk drops it. Its answer to `Probe` would only bring the dropped values again.
+    /// Returns whether a replica with a full disk drops this message. That includes `Probe`, because
+    /// answering it would only make the leader resend the dropped values.
     pub(super) fn needs_log_space(&self) -> bool {
         matches!(self, Kind::Prepare { .. } | Kind::Accept { .. } | Kind::Decided { .. } | Kind::Probe { .. })
     }
-    /// Whether it carries values or a chunk of a snapshot.
+    /// Returns whether the message carries values or a chunk of a snapshot.
     pub(super) fn is_bulk(&self) -> bool {
         matches!(self, Kind::Chunk { .. }) || !self.entries().is_empty()
     }
-    /// Whether it refers to the `Accept`s before it, and so must not overtake them.
+    /// Returns whether the message refers to the `Accept`s before it, and so must not overtake them.
     pub(super) fn follows_accepts(&self) -> bool {
         matches!(self, Kind::Chosen { .. } | Kind::Commit | Kind::Probe { .. } | Kind::HandOver { .. })
     }
 }
 
-/// What a Paxos replica writes to its log, besides floors.
+/// The records that a Paxos replica writes to its log, besides compaction points.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Note {
     /// A promise for all slots. Only the newest counts.
@@ -229,7 +226,6 @@ pub enum Note {
     },
     /// A promise for one slot.
     PromisedSlot {
-        /// The slot.
         slot: Slot,
         /// The promised ballot.
         ballot: Ballot,
@@ -240,7 +236,6 @@ pub enum Note {
         ballot: Ballot,
         /// The commit index before this record, as in `Chosen`.
         commit: Slot,
-        /// The value.
         entry: Entry,
     },
     /// The newest value of every slot up to `commit` is the chosen one.
@@ -251,7 +246,8 @@ pub enum Note {
 }
 
 impl Note {
-    /// The slot under which the log keeps the record until its floor passes it; zero for a promise that covers all slots.
+    /// Returns the slot under which the log keeps the record until compaction passes it. It is zero for a
+    /// promise that covers all slots.
     pub fn place(&self) -> Slot {
         match self {
             Note::Promised { .. } => Slot::ZERO,

@@ -1,9 +1,11 @@
 //! The messages that PBFT replicas exchange, sign and store (Castro and Liskov, "Practical Byzantine Fault
 //! Tolerance and Proactive Recovery", TOCS 2002).
 //!
+//! A *slot* is a sequence number, and a *value* is the log entry that is proposed for it. A batch's *origin*
+//! is the node or native client that submitted it. An *epoch* is the period of one membership.
+//!
 //! Most messages are unsigned, because only the receiver must authenticate them and the frame's MAC does
-//! that. Signatures are on batches (by the node whose clients sent the commands), pre-prepares, checkpoints
-//! and view-change messages.
+//! that. Signatures are on batches (by their origin), pre-prepares, checkpoints and view-change messages.
 
 use super::{Batch, Entry, EntryKind};
 use crate::base::{Body, Digest, GroupId, NodeSet, Slot, Stamp, View};
@@ -19,15 +21,17 @@ pub use super::pbft_shared::SharedView;
 /// A value and the signature of the node whose batch it carries.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Proposal {
-    /// The value; its term is zero, for a value belongs to no view.
+    /// The value. Its term is zero, because a value does not belong to any view.
     pub entry: Entry,
-    /// Over the batch ([`signed_batch`]); none for an entry that carries only a stamp.
+    /// The origin's signature of the batch ([`signed_batch`]). An entry that carries only a timestamp has
+    /// none.
     pub signature: Signature,
-    /// What stands for the signature ([`Batch::macs`]).
+    /// The MACs that may replace the signature ([`Batch::macs`]).
     pub macs: Authenticator,
     /// The replicas whose replies the origin waits for ([`Batch::awaited`]).
     pub awaited: NodeSet,
-    /// The primary may not have written it yet: it is assigned, but this is not the primary's prepare.
+    /// Whether the primary sent this before it was durable in the primary's own log. It then assigns the
+    /// value, but does not count as the primary's prepare.
     pub early: bool,
 }
 
@@ -40,50 +44,51 @@ pub enum Message {
         view: View,
         /// The proposals, in ascending slot order.
         proposals: Vec<Proposal>,
-        /// Over view, slots and digests ([`signed_proposals`]); none when pre-prepares are not signed, or later ([`Message::Shown`]).
+        /// The primary's signature over the view, slots and digests ([`signed_proposals`]). It is absent if
+        /// pre-prepares are not signed, or if the signature follows later ([`Message::Shown`]).
         signature: Signature,
     },
-    /// "I have accepted the primary's assignment, durably."
+    /// The sender has durably accepted the primary's assignment.
     Prepare {
         /// The view in which the votes were cast.
         view: View,
         /// The slots and digests voted for.
         votes: Vec<Vote>,
     },
-    /// "A quorum has accepted the assignment, and I know it durably."
+    /// The sender has durably recorded that a quorum has accepted the assignment.
     Commit {
         /// The view in which the votes were cast.
         view: View,
         /// The slots and digests voted for.
         votes: Vec<Vote>,
     },
-    /// Votes for the primary to count and to pass on: what `Prepare` or `Commit` would say to each.
+    /// Prepares or commits with a MAC for every member, sent to the primary, which counts and relays them.
     MacVotes(MacVotes),
-    /// What a quorum has voted, passed on.
+    /// The votes of a quorum, relayed by the primary.
     Collected(Collected),
-    /// "After applying `slot` my state has this digest."
+    /// The digest of the sender's state after a slot.
     Checkpoint {
         /// The checkpoint's slot and state digest.
         vote: Vote,
-        /// Over group, slot and digest ([`signed_checkpoint`]).
+        /// The sender's signature over the group, slot and digest ([`signed_checkpoint`]).
         signature: Signature,
-        /// Snapshots are made of this state, so others can have it whole.
+        /// Whether replicas take a snapshot of this state, so that others can fetch it.
         kept: bool,
     },
-    /// "I have left my view for this one, and this is what I bring along."
+    /// The sender has left its view, and reports the values that may have been decided.
     ViewChange(Change),
     /// The new primary's proof that its view may begin.
     NewView(SharedView),
-    /// Where the sender stands: asks for what it misses, and shows to others what they miss.
+    /// The sender's progress. It lets the receiver resend what the sender lacks, and notice what it lacks
+    /// itself.
     Status(Status),
     /// The status of a replica that has nothing to do and wants to quiesce. Needs feature level 3.
     Idle {
-        /// Where the sender stands.
         status: Status,
         /// The sender does not know yet that the receiver is idle in the same state.
         wants_reply: bool,
     },
-    /// "These slots are decided, with these values."
+    /// Reports the values with which some slots were decided.
     Decided {
         /// The values whose bodies were asked for.
         entries: Vec<Entry>,
@@ -95,28 +100,31 @@ pub enum Message {
         /// The slots and digests of the missing values.
         votes: Vec<Vote>,
     },
-    /// Values that were asked for; whoever asked compares the digests.
+    /// The answer to `Want`. The receiver checks the values against the digests that it asked for.
     Have {
         /// The requested values.
         entries: Vec<Entry>,
     },
-    /// A batch whose origin signed it: on its way to the primary, and to those who watch the primary.
+    /// A batch that its origin has authenticated. It is sent to the primary, and to the backups, which check
+    /// that the primary orders it.
     Request {
         /// The batch to be ordered.
         batch: Batch,
     },
-    /// Asks for a piece of the outline of the state at a certified checkpoint, or of some of its ranges.
+    /// Requests a chunk of the state at a certified checkpoint: either of its manifest (the digests of its
+    /// ranges), or of some of its ranges.
     ChunkRequest {
         /// The checkpoint's slot.
         slot: Slot,
-        /// Where the piece begins, in bytes of what is asked for.
+        /// The chunk's byte offset within the requested data.
         offset: u64,
-        /// Names the question: rises with each that asks for something else.
+        /// Identifies the request. It increases whenever different data is requested.
         round: u64,
-        /// The numbers of the ranges, 32 bits each, little endian; none for the outline.
+        /// The numbers of the ranges, as little-endian 32-bit integers. Empty to request the manifest.
         ranges: Body,
     },
-    /// A piece of what was asked for: of an outline, or of ranges one after the other, each behind its length (32 bits).
+    /// A chunk of the requested data: of a manifest, or of a sequence of ranges, each preceded by its length
+    /// (32 bits).
     Chunk {
         /// The `round` of the request that this answers.
         round: u64,
@@ -124,33 +132,36 @@ pub enum Message {
         slot: Slot,
         /// The timestamp of the entry at `slot`.
         stamp: Stamp,
-        /// Where the piece begins, in bytes.
+        /// The chunk's byte offset within the requested data.
         offset: u64,
-        /// The whole size of what was asked for, in bytes.
+        /// The total size of the requested data, in bytes.
         total: u64,
-        /// The piece; empty when the state is not there.
+        /// The chunk's bytes. Empty if the sender does not have the state.
         body: Body,
     },
-    /// "This is what I have signed", from a primary; "this is what your view's primary signed for me", to a replica that says it was assigned
-    /// something else; and without a signature, to the primary, "sign this, for I have it of you".
+    /// A primary's assignments, with its signature. The message has three uses:
+    ///
+    /// - The primary sends it to sign assignments that it has made.
+    /// - A backup sends it to a replica that reports a different assignment, to show what the primary signed.
+    /// - A backup sends it to the primary without a signature, to ask for one.
     Shown {
         /// [`SignedProposals`], as bytes.
         proposals: Body,
     },
-    /// Proof that a replica lies, for everybody to see for themselves.
+    /// Proof that a replica is Byzantine, which every receiver can verify.
     Accuse {
         /// An [`Accusation`], as bytes.
         proof: Body,
     },
-    /// The sender has come to the end of its epoch.
+    /// The sender has reached the end of its epoch.
     EpochVote(EpochVote),
-    /// How an epoch began, for those who have not come there.
+    /// Proof of how an epoch began, for replicas that have not reached it yet.
     EpochCertificate(EpochCertificate),
     /// [`Message::Checkpoint`] in a post-quantum cluster.
     CosignedCheckpoint {
         /// The checkpoint's slot and state digest.
         vote: Vote,
-        /// Over group, slot and digest ([`signed_checkpoint`]).
+        /// The sender's signatures over the group, slot and digest ([`signed_checkpoint`]).
         signature: HybridSignature,
         /// Whether the state has a snapshot.
         kept: bool,
@@ -160,14 +171,14 @@ pub enum Message {
 }
 
 impl Message {
-    /// A checkpoint in the form that its signature needs.
+    /// Returns a `Checkpoint`, or a `CosignedCheckpoint` if the signature has a post-quantum half.
     pub fn checkpoint(vote: Vote, signature: HybridSignature, kept: bool) -> Message {
         match signature.cosignature.is_none() {
             true => Message::Checkpoint { vote, signature: signature.classical, kept },
             false => Message::CosignedCheckpoint { vote, signature, kept },
         }
     }
-    /// A succession in the form that its signature needs.
+    /// Returns an `EpochVote`, or a `CosignedEpochVote` if there is a cosignature.
     pub fn epoch_vote((epoch_vote, cosignature): (EpochVote, Cosignature)) -> Message {
         match cosignature.is_none() {
             true => Message::EpochVote(epoch_vote),
@@ -176,46 +187,49 @@ impl Message {
     }
 }
 
-/// Where a replica stands (TOCS 2002, 5.2).
+/// A replica's progress (TOCS 2002, 5.2).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Status {
     /// The sender's view.
     pub view: View,
-    /// Whether it has begun, or is being changed to.
+    /// True if the view has begun, and false during the change to it.
     pub active: bool,
     /// The newest stable checkpoint.
     pub stable: Slot,
     /// The newest executed slot.
     pub executed: Slot,
-    /// Whether the receiver is the one to send bodies; others are asked for digests.
+    /// Whether the receiver should send the bodies of missing values. The other replicas are asked only for
+    /// digests.
     pub bodies: bool,
     /// Whether the sender finds the view's primary slow or unfair.
     pub complains: bool,
-    /// Whether the sender wants votes from their voters, and not by way of the primary.
+    /// Whether the sender wants votes directly from the voters, instead of relayed by the primary.
     pub directly: bool,
-    /// Whether the sender is executing slot after slot, and says this only because it is time: what it lacks is on its way.
+    /// Whether the sender is making steady progress, and sends this status only because it is due. The
+    /// messages that it lacks are then already on their way.
     pub moves: bool,
-    /// Voters whose votes, as the primary passed them on in this view, had tags that do not hold for the sender.
+    /// The voters whose votes the primary relayed in this view with MACs that the sender found invalid.
     pub bad_macs: NodeSet,
 }
 
 impl Status {
-    /// Of one that works in `view`, has no stable checkpoint, and neither wishes nor complaints.
+    /// Returns the status of a replica that is active in `view`, has no stable checkpoint, and sets no other
+    /// flag.
     pub fn at(view: View, executed: Slot) -> Status {
         Status { view, active: true, executed, ..Status::default() }
     }
 }
 
-/// What a replica stores, beside floors, in the one stream of its shard.
+/// The records that a PBFT replica writes to its shard's log, besides compaction points.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Note {
-    /// The view entered, or being changed to; the newest counts.
+    /// The view that the replica has entered or is changing to. Only the newest record counts.
     View {
-        /// The view's number.
         view: View,
-        /// Whether it has begun.
+        /// Whether the view has begun.
         active: bool,
-        /// The new-view that it began with, or the view-change that was signed: a replica that returns must not sign another.
+        /// The new-view with which the view began, or else the view-change that the replica signed. After a
+        /// restart it must not sign a different one.
         proof: Body,
     },
     /// A value was accepted at its slot, in a view.
@@ -244,28 +258,29 @@ pub enum Note {
         /// The slot and the digest of its decided value.
         vote: Vote,
     },
-    /// A slot is decided with a value that came from others.
+    /// A slot is decided, with a value that was fetched from other replicas.
     Learned {
         /// The decided value.
         entry: Entry,
     },
-    /// The own state after a slot.
+    /// This replica's state digest after a slot.
     Checkpoint {
         /// The checkpoint's slot and state digest.
         vote: Vote,
-        /// Whether a quorum has said the same.
+        /// Whether a quorum has reported the same digest.
         stable: bool,
-        /// Whether snapshots are made of it.
+        /// Whether replicas take a snapshot of this state.
         kept: bool,
     },
-    /// A quorum is known to have come to a state, which need not be here: the low water mark.
+    /// The low water mark: a checkpoint that a quorum is known to have reached, although this replica may not
+    /// have its state.
     Passed {
         /// The checkpoint's slot and state digest.
         vote: Vote,
     },
     /// Another epoch was entered.
     Epoch {
-        /// The last slot before it.
+        /// The last slot of the previous epoch.
         since: Slot,
         /// An [`EpochCertificate`], as bytes.
         certificate: Body,
@@ -273,8 +288,9 @@ pub enum Note {
 }
 
 impl Note {
-    /// Where the note stands: at the slot that it is about. A checkpoint's and an epoch's stand above it, to outlive the floor that it
-    /// allows.
+    /// Returns the slot under which the log stores the note, which is normally the slot that it is about. A
+    /// checkpoint or epoch note is stored one slot higher, so that it survives the compaction that it
+    /// permits.
     pub fn place(&self) -> Slot {
         match self {
             Note::View { .. } => Slot::ZERO,
@@ -286,11 +302,13 @@ impl Note {
     }
 }
 
-/// Names a value: everything but the view, for the same value may be decided in different views. The body's digest stands for the body,
-/// so a batch is hashed once a node.
+/// Returns the digest that identifies a value. It covers everything except the view, because the same value
+/// may be decided in different views. It covers the body through the body's digest, so each node hashes a
+/// batch only once.
 pub fn digest(entry: &Entry) -> Digest {
     let mut hasher = blake3::Hasher::new_derive_key("quorate v1 pbft value");
-    // Always zero in a correct value: one that differs in it alone must not pass for it.
+    // The term is zero in a correct value. Hash it anyway, so that a value that differs only in its term gets
+    // another digest.
     hasher.update(&entry.term.0.to_le_bytes());
     hasher.update(&entry.slot.0.to_le_bytes());
     hasher.update(&entry.stamp.0.to_le_bytes());
@@ -299,7 +317,7 @@ pub fn digest(entry: &Entry) -> Digest {
     hasher.update(&entry.sequence.to_le_bytes());
     hasher.update(&entry.min_pending.to_le_bytes());
     hasher.update(&entry.body.digest().0);
-    // Not where there is none: values were named so before there was one, and logs name them.
+    // Omit the memory limit if there is none. Existing logs hold digests from before this field was added.
     if entry.memory_mib_max != 0 {
         hasher.update(&entry.memory_mib_max.to_le_bytes());
     }
@@ -321,12 +339,13 @@ pub fn batch_of(proposal: &Proposal) -> Option<Batch> {
     })
 }
 
-/// Whether others can judge the value alone: a batch with its signature, or no batch.
+/// Returns whether any replica can validate the value by itself, because it is an empty entry or a signed
+/// batch.
 pub fn is_whole(proposal: &Proposal) -> bool {
     proposal.entry.kind == EntryKind::Empty || proposal.signature != Signature::NONE
 }
 
-/// What a primary signs of a pre-prepare.
+/// Returns the digest that a primary signs for a pre-prepare.
 pub fn signed_proposals(group: GroupId, view: View, votes: &[Vote]) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new_derive_key("quorate v1 pbft pre-prepare");
     hasher.update(&group.0.to_le_bytes());
@@ -338,7 +357,7 @@ pub fn signed_proposals(group: GroupId, view: View, votes: &[Vote]) -> [u8; 32] 
     *hasher.finalize().as_bytes()
 }
 
-/// What a replica signs of a checkpoint.
+/// Returns the digest that a replica signs for a checkpoint.
 pub fn signed_checkpoint(group: GroupId, vote: &Vote) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new_derive_key("quorate v1 pbft checkpoint");
     hasher.update(&group.0.to_le_bytes());

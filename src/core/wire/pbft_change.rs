@@ -1,12 +1,14 @@
-//! The two signed messages of a view change, as values and as the bytes that are signed (TOCS 2002, 4.4 and 4.5).
+//! The two signed messages of a PBFT view change, as values and as the bytes that are signed (TOCS 2002, 4.4
+//! and 4.5). A value is *accepted* where the paper says pre-prepared.
 //!
-//! Lists of their length do not fit flat heads, so each is one body, little endian, with exactly one encoding:
+//! Their lists are too long for fixed-size headers, so each message is one body, little endian, with exactly
+//! one encoding:
 //!
 //! ```text
 //! change    view u64 · node u8 · stable u64 · checkpoints u32 · prepared u32 · accepted u32
-//!           checkpoint: slot u64 · digest 32        (slots rise)
-//!           prepared:   slot u64 · digest 32 · view u64   (slots rise)
-//!           accepted:   slot u64 · digest 32 · view u64   (rise by slot, then digest)
+//!           checkpoint: slot u64 · digest 32                           (ascending by slot)
+//!           prepared:   slot u64 · digest 32 · view u64 · status u8    (ascending by slot; status 2 adds a view u64)
+//!           accepted:   slot u64 · digest 32 · view u64                (ascending by slot, then digest; only values not in P)
 //!           signature 64
 //! new view  view u64 · changes u32 · (length u32 · change)... · signature 64
 //! ```
@@ -18,7 +20,8 @@ use crate::base::{Arrange, Body, Digest, GroupId, NodeId, Slot, View};
 use crate::crypto::{Cosignature, Signature};
 use bytes::{BufMut, Bytes};
 
-/// A slot that prepared at the sender, and in which view it did so last: an element of P.
+/// An element of the paper's set P: a value that prepared at the sender, with the latest view in which it
+/// did.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Prepared {
     /// The slot and the value's digest.
@@ -27,7 +30,8 @@ pub struct Prepared {
     pub view: View,
 }
 
-/// A value that the sender accepted at a slot, and in which view it did so last: an element of Q.
+/// An element of the paper's set Q: a value that the sender accepted at a slot, with the latest view in which
+/// it did.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Accepted {
     /// The slot and the value's digest.
@@ -36,49 +40,51 @@ pub struct Accepted {
     pub view: View,
 }
 
-/// A view-change: the sender has left its view for `view` and brings along what may have been decided.
+/// A view-change message: the sender has left its view for `view`, and reports the values that may have been
+/// decided.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Change {
-    /// The view that it wants.
+    /// The view that the sender wants to enter.
     pub view: View,
     /// The replica that sent and signed the view-change.
     pub node: NodeId,
-    /// Its newest stable checkpoint (h).
+    /// The sender's newest stable checkpoint (h).
     pub stable: Slot,
-    /// The checkpoints that it knows from its own state, the stable one among them (C).
+    /// The checkpoints that the sender has computed from its own state, including the stable one (C).
     pub checkpoints: Vec<Vote>,
-    /// What prepared above `stable` (P).
+    /// The values that prepared above `stable` (P).
     pub prepared: Vec<Prepared>,
-    /// What was accepted above `stable` (Q).
+    /// The values that were accepted above `stable` (Q).
     pub accepted: Vec<Accepted>,
-    /// The sender's, over [`Change::signed`].
+    /// The sender's signature over [`Change::signed`].
     pub signature: Signature,
-    /// The ML-DSA signature of the same, in a post-quantum cluster.
+    /// The ML-DSA signature of the same digest, in a post-quantum cluster.
     pub cosignature: Cosignature,
 }
 
-/// A new-view: the view-changes from which every replica computes what the view begins with. The computed choice is not in it, since
-/// whoever believes one instead of computing it is lost.
+/// A new-view message: the view-changes from which every replica computes the values that the view begins
+/// with. The primary's own result is left out, because a replica that trusted it instead of computing it
+/// would be unsafe.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NewView {
     /// The view that begins.
     pub view: View,
-    /// The view-changes, at most one a sender.
+    /// The view-changes, at most one per sender.
     pub changes: Vec<Change>,
-    /// The primary's, over `NewView::signed`.
+    /// The primary's signature over `NewView::signed`.
     pub signature: Signature,
-    /// The ML-DSA signature of the same, in a post-quantum cluster.
+    /// The ML-DSA signature of the same digest, in a post-quantum cluster.
     pub cosignature: Cosignature,
 }
 
-/// A new-view by its digest: "this view begins so".
+/// A signed summary of a new-view, with a digest in place of its view-changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Begun {
     /// The view that begins.
     pub view: View,
     /// The digest of the view number and the view-changes.
     pub digest: Digest,
-    /// The primary's, over `Begun::signed`.
+    /// The primary's signature over `Begun::signed`.
     pub signature: Signature,
 }
 
@@ -91,7 +97,7 @@ impl Begun {
     }
 }
 
-/// Reads little-endian values off the front.
+/// Reads little-endian values from the start of a slice.
 struct Cursor<'a>(&'a [u8]);
 
 impl Cursor<'_> {
@@ -101,7 +107,7 @@ impl Cursor<'_> {
     fn number(&mut self) -> Option<u64> {
         self.bytes().map(u64::from_le_bytes)
     }
-    /// A count of things of `size` bytes, which are there.
+    /// Reads a count, and checks that as many items of `size` bytes remain.
     fn count(&mut self, size: usize) -> Option<usize> {
         let count = u32::from_le_bytes(self.bytes()?) as usize;
         (count.checked_mul(size)? <= self.0.len()).then_some(count)
@@ -119,7 +125,8 @@ pub(super) fn put_vote(out: &mut Vec<u8>, vote: &Vote) {
     out.put_slice(&vote.digest.0);
 }
 
-/// Finds a value in P or Q. Nearly always it stands where it does in the other.
+/// Finds a value in P or Q. It tries the index `likely` first, because a value nearly always has the same
+/// index in both lists.
 fn find<'a, T>(list: &'a [T], likely: usize, vote: &Vote, of: impl Fn(&T) -> Vote) -> Option<&'a T> {
     let there = list.get(likely).filter(|there| of(there) == *vote);
     there.or_else(|| list.get(list.binary_search_by_key(vote, of).ok()?))
@@ -128,20 +135,22 @@ fn find<'a, T>(list: &'a [T], likely: usize, vote: &Vote, of: impl Fn(&T) -> Vot
 const VOTE: usize = 40;
 const PLACED: usize = 48;
 const SIGNATURE: usize = 64;
-/// A change without lists.
+/// The size of a view-change whose lists are empty.
 const CHANGE_MIN: usize = 8 + 1 + 8 + 3 * 4 + SIGNATURE;
-/// What is said of a prepared value beside itself: that the sender has not accepted it (as only a liar says), that it has, in that view
-/// or last in another one, which follows. So the usual element of Q takes a byte or nine, and not as many as one of P.
+/// The status byte after a prepared value says whether the value is also in Q: not at all (which only a
+/// Byzantine replica claims), with the same view, or with another view, which follows. A typical element of Q
+/// thus takes one or nine bytes instead of a full row.
 const NOT_ACCEPTED: u8 = 0;
 const ACCEPTED_THEN: u8 = 1;
 const ACCEPTED_LATER: u8 = 2;
 
 impl Change {
-    /// How many bytes one with so many checkpoints, prepared values, and accepted ones beside those has at most.
+    /// Returns the maximum size of a view-change with this many checkpoints, prepared values, and other
+    /// accepted values.
     pub const fn bytes_max(checkpoints: usize, prepared: usize, others: usize) -> usize {
         CHANGE_MIN + VOTE * checkpoints + (PLACED + 1 + 8) * prepared + PLACED * others
     }
-    /// How many bytes it has without its cosignature.
+    /// Returns the size of the encoding without the cosignature.
     pub fn bytes(&self) -> usize {
         let of_prepared = |(at, p): (usize, &Prepared)| {
             let is_later = self.accepted_as(at, &p.vote).is_some_and(|view| view != p.view);
@@ -150,29 +159,32 @@ impl Change {
         let prepared: usize = self.prepared.iter().enumerate().map(of_prepared).sum();
         CHANGE_MIN + VOTE * self.checkpoints.len() + prepared + PLACED * self.others().count()
     }
-    /// In which view the value at this place of P was accepted last.
+    /// Returns the latest view in which `vote`, the value at index `at` of P, was accepted.
     fn accepted_as(&self, at: usize, vote: &Vote) -> Option<View> {
         find(&self.accepted, at, vote, |accepted| accepted.vote).map(|accepted| accepted.view)
     }
-    /// What was accepted and is not what prepared.
+    /// Returns the elements of Q whose values are not in P.
     fn others(&self) -> impl Iterator<Item = &Accepted> {
         let is_other =
             |(at, q): &(usize, &Accepted)| find(&self.prepared, *at, &q.vote, |p| p.vote).is_none();
         self.accepted.iter().enumerate().filter(is_other).map(|(_, accepted)| accepted)
     }
-    /// What prepared at a slot.
+    /// Returns the element of P for a slot.
     pub fn prepared_at(&self, slot: Slot) -> Option<&Prepared> {
         let at = self.prepared.binary_search_by_key(&slot, |prepared| prepared.vote.slot).ok()?;
         Some(&self.prepared[at])
     }
-    /// What was accepted at a slot.
+    /// Returns the elements of Q for a slot.
     pub fn accepted_at(&self, slot: Slot) -> &[Accepted] {
         let from = self.accepted.partition_point(|accepted| accepted.vote.slot < slot);
         let count = self.accepted[from..].partition_point(|accepted| accepted.vote.slot == slot);
         &self.accepted[from..from + count]
     }
-    /// Leaves out what later views have overtaken, until it is no longer than `most`: accepted values of the oldest views first, then all
-    /// that is not what its slot accepted last. That stays, for all replicas may have accepted it.
+    /// Drops values that later views have superseded, until the message is at most `most` bytes long.
+    ///
+    /// It first drops accepted values, from the oldest views on. If that is not enough, it drops everything
+    /// except each slot's last accepted value. That value always stays, because all replicas may have
+    /// accepted it.
     pub fn shorten(&mut self, most: usize) {
         let surplus = self.bytes().saturating_sub(most).div_ceil(PLACED);
         if surplus == 0 {
@@ -231,7 +243,7 @@ impl Change {
         out.put_slice(self.cosignature.bytes());
         out
     }
-    /// Reads it back. `None` when the bytes are not exactly what `encode` gives.
+    /// Decodes a view-change. Returns `None` unless `encode` could have produced exactly these bytes.
     pub fn decode(bytes: &[u8]) -> Option<Change> {
         let mut at = Cursor(bytes);
         let (view, node, stable) = (View(at.number()?), NodeId(at.bytes::<1>()?[0]), Slot(at.number()?));
@@ -260,25 +272,25 @@ impl Change {
             others.push(Accepted { vote, view });
         }
         let (signature, cosignature) = (Signature(at.bytes()?), Cosignature::from_bytes(at.0)?);
-        let rises = checkpoints.is_sorted_by(|a, b| a.slot < b.slot)
+        let is_ascending = checkpoints.is_sorted_by(|a, b| a.slot < b.slot)
             && prepared.is_sorted_by(|a, b| a.vote.slot < b.vote.slot)
             && others.is_sorted_by(|a, b| a.vote < b.vote);
         let is_prepared = |vote: &Vote| prepared.binary_search_by_key(vote, |prepared| prepared.vote).is_ok();
-        if !rises || others.iter().any(|other| is_prepared(&other.vote)) {
+        if !is_ascending || others.iter().any(|other| is_prepared(&other.vote)) {
             return None;
         }
         accepted.extend(others);
         accepted.arrange();
         Some(Change { view, node, stable, checkpoints, prepared, accepted, signature, cosignature })
     }
-    /// As the body of a message or record.
+    /// Encodes the view-change as the body of a message or record.
     pub fn body(&self) -> Body {
         Body::new(Bytes::from(self.encode()))
     }
 }
 
 impl NewView {
-    /// How many bytes one of these view-changes has.
+    /// Returns the size of a new-view whose view-changes have these sizes.
     pub fn bytes_of(changes: impl IntoIterator<Item = usize>) -> usize {
         8 + 4 + SIGNATURE + changes.into_iter().map(|bytes| 4 + bytes).sum::<usize>()
     }
@@ -293,7 +305,8 @@ impl NewView {
         }
         out
     }
-    /// What stands for it in a proof: its view-changes may be long.
+    /// Returns the summary that represents the new-view in a proof of misbehaviour, since its view-changes
+    /// may be long.
     pub fn begun(&self) -> Begun {
         Begun { view: self.view, digest: Digest::of(&self.content()), signature: self.signature }
     }
@@ -308,7 +321,7 @@ impl NewView {
         out.put_slice(self.cosignature.bytes());
         out
     }
-    /// Reads it back. `None` when the bytes are not exactly what `encode` gives.
+    /// Decodes a new-view. Returns `None` unless `encode` could have produced exactly these bytes.
     pub(crate) fn decode(bytes: &[u8]) -> Option<NewView> {
         let mut at = Cursor(bytes);
         let view = View(at.number()?);
@@ -359,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn every_byte_counts_and_every_cut_is_noticed() {
+    fn every_changed_byte_and_every_truncation_is_noticed() {
         let view = NewView {
             view: View(3),
             changes: vec![change(1), change(2)],
@@ -390,7 +403,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_slot_accepted_last_stays_however_short_it_has_to_be() {
+    fn shortening_keeps_the_last_accepted_value_of_each_slot() {
         let vote = |slot: u64, value: u8| Vote { slot: Slot(slot), digest: Digest([value; 32]) };
         let accepted = |slot, value, view| Accepted { vote: vote(slot, value), view: View(view) };
         let prepared = |slot, value, view| Prepared { vote: vote(slot, value), view: View(view) };

@@ -1,9 +1,9 @@
-//! Votes that are relayed by a collector, and their encoding. A replica sends each vote with one MAC (tag)
-//! per member. The collector sends each member a quorum's votes with the MACs for that member.
+//! PBFT votes that are relayed by a collector (the primary), and their encoding. A replica sends each vote
+//! with one MAC per member. The collector sends each member a quorum's votes with the MACs for that member.
 //!
 //! ```text
-//! ballot     view u64 · tags u32 · phase u8 · zero 3 · (slot u64 · digest 32)... · tag 16...     a tag for each vote and member
-//! collected  view u64 · phase u8 · zero 7 · (slot u64 · digest 32 · voters u64)... · tag 16...    a tag for each voter; voters rise
+//! MAC votes  view u64 · MACs u32 · phase u8 · zero 3 · (slot u64 · digest 32)... · MAC 16...     a MAC for each vote and member
+//! collected  view u64 · phase u8 · zero 7 · (slot u64 · digest 32 · voters u64)... · MAC 16...   a MAC for each voter, ascending
 //! ```
 
 use super::codec::{CodecError, HeaderBuffer, all_zero, put, take};
@@ -12,16 +12,16 @@ use crate::base::{Digest, GroupId, NodeId, NodeSet, Slot, View};
 use crate::crypto::{Authenticator, Mac};
 use rkyv::{Archive, Deserialize, Serialize};
 
-/// What a vote says of an assignment.
+/// The PBFT phase of a vote.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Phase {
-    /// "I have accepted it, durably."
+    /// The voter has durably accepted the primary's assignment.
     Prepare,
-    /// "A quorum has accepted it, and I know it durably."
+    /// The voter has durably recorded that a quorum has accepted the assignment.
     Commit,
 }
 
-/// One replica's votes of a burst, for the collector to count and to pass on.
+/// The votes that one replica has cast in one turn, for the collector to count and relay.
 #[derive(Clone, Debug, PartialEq)]
 pub struct MacVotes {
     /// The phase that the votes belong to.
@@ -30,22 +30,22 @@ pub struct MacVotes {
     pub view: View,
     /// The slots and digests voted for.
     pub votes: Vec<Vote>,
-    /// For each vote one for each member, members rising: over [`vote_mac_input`].
+    /// For each vote, one MAC over [`vote_mac_input`] per member, in ascending order of members.
     pub macs: Vec<Mac>,
 }
 
-/// What a quorum has voted, for one member.
+/// The votes of a quorum, with the MACs for one receiving member.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Collected {
     /// The phase that the votes belong to.
     pub phase: Phase,
     /// The view in which the votes were cast.
     pub view: View,
-    /// Of each assignment, who voted for it.
+    /// The voters of each assignment.
     pub certificates: Vec<Certificate>,
 }
 
-/// Who has voted for an assignment, with what proves it to the receiver.
+/// The voters of one assignment, with the MACs that prove their votes to the receiver.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Certificate {
     /// The slot and the digest assigned to it.
@@ -54,7 +54,8 @@ pub struct Certificate {
     pub macs: Vec<(NodeId, Mac)>,
 }
 
-/// What the tag of a vote is over: one block of the hash. The key says from whom it is and for whom.
+/// Returns the bytes that a vote's MAC covers, which fit one block of the hash. The MAC's key identifies the
+/// sender and the receiver.
 pub fn vote_mac_input(group: GroupId, phase: Phase, view: View, vote: &Vote) -> [u8; 56] {
     let mut bytes = [0; 56];
     bytes[..4].copy_from_slice(&group.0.to_le_bytes());
@@ -114,21 +115,21 @@ pub(super) fn take_authenticator(of: NodeSet, bytes: &mut &[u8]) -> Result<Authe
     take_macs(of, bytes).map(Authenticator::from_iter)
 }
 fn take_macs(of: NodeSet, bytes: &mut &[u8]) -> Result<Vec<(NodeId, Mac)>, CodecError> {
-    has(bytes, of.len(), MAC)?;
+    check_remaining(bytes, of.len(), MAC)?;
     of.iter().map(|node| Ok((node, take_mac(bytes)?))).collect()
 }
-/// The length of a list is checked before anything is allocated for it.
-fn has(bytes: &[u8], count: usize, size: usize) -> Result<(), CodecError> {
+/// Checks that `count` items of `size` bytes remain. Call it before allocating for a list.
+fn check_remaining(bytes: &[u8], count: usize, size: usize) -> Result<(), CodecError> {
     let needed = count.saturating_mul(size);
     if bytes.len() < needed { Err(CodecError::Truncated { needed, left: bytes.len() }) } else { Ok(()) }
 }
 
 impl MacVotes {
-    /// Upper bound of the bytes that its tags add to its votes.
+    /// Returns the bytes that the MACs add to the encoded votes.
     pub(super) fn bound(&self) -> usize {
         self.macs.len() * MAC
     }
-    /// `put_vote` is how votes are written everywhere.
+    /// Appends the encoding. `put_vote` writes one vote in the format that all PBFT messages use.
     pub(super) fn encode(&self, out: &mut HeaderBuffer, put_vote: impl FnMut(&mut HeaderBuffer, &Vote)) {
         let mut put_vote = put_vote;
         let macs = self.macs.len() as u32;
@@ -136,7 +137,7 @@ impl MacVotes {
         self.votes.iter().for_each(|vote| put_vote(out, vote));
         self.macs.iter().for_each(|mac| put_mac(out, mac));
     }
-    /// `take_votes` reads the list that was counted by the message's prefix.
+    /// Decodes the message. `take_votes` reads the list of votes, whose length is in the message's prefix.
     pub(super) fn decode(
         bytes: &mut &[u8],
         take_votes: impl FnOnce(&mut &[u8]) -> Result<Vec<Vote>, CodecError>,
@@ -144,14 +145,14 @@ impl MacVotes {
         let MacVotesHeader { view, macs, phase: of, zero } = take(bytes)?;
         all_zero(&zero)?;
         let votes = take_votes(bytes)?;
-        has(bytes, macs as usize, MAC)?;
+        check_remaining(bytes, macs as usize, MAC)?;
         let macs = (0..macs).map(|_| take_mac(bytes)).collect::<Result<_, _>>()?;
         Ok(MacVotes { phase: phase(of)?, view: View(view), votes, macs })
     }
 }
 
 impl Collected {
-    /// Upper bound of the bytes of its certificates.
+    /// Returns an upper bound on the bytes of the encoded certificates.
     pub(super) fn bound(&self) -> usize {
         self.certificates.iter().map(|one| CERTIFICATE + one.macs.len() * MAC).sum()
     }
@@ -168,7 +169,7 @@ impl Collected {
     pub(super) fn decode(count: u32, bytes: &mut &[u8]) -> Result<Collected, CodecError> {
         let CollectedHeader { view, phase: of, zero } = take(bytes)?;
         all_zero(&zero)?;
-        has(bytes, count as usize, CERTIFICATE)?;
+        check_remaining(bytes, count as usize, CERTIFICATE)?;
         let headers = (0..count).map(|_| take(bytes)).collect::<Result<Vec<CertificateHeader>, _>>()?;
         let certificate = |header: CertificateHeader| {
             let macs = take_macs(NodeSet(header.voters), bytes)?;

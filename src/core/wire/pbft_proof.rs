@@ -1,5 +1,5 @@
-//! Evidence of Byzantine behaviour: signed statements that prove their signer faulty. One encoding is sent,
-//! stored on disk and shown to operators.
+//! Evidence of Byzantine behaviour: signed statements that prove their signer faulty. The same encoding is
+//! sent, stored on disk and shown to operators.
 //!
 //! Little endian, with exactly one encoding:
 //!
@@ -9,12 +9,13 @@
 //! two-checkpoints   2 parts: slot u64 · digest 32 · signature 64
 //! two-view-changes  2 parts: a view-change
 //! bad-new-view      1 part:  a new-view
-//! wrong-checkpoint  slot u64 · digest 32 · signature 64, then digest 32 · (node u8 · signature 64)... (nodes rise)
+//! wrong-checkpoint  slot u64 · digest 32 · signature 64, then digest 32 · (node u8 · signature 64)... (nodes ascending)
 //! two-new-views     2 parts: view u64 · digest 32 · signature 64
-//! two-successions   2 parts: a succession
+//! two-successions   2 parts: an epoch vote
 //! ```
 //!
-//! In a post-quantum cluster, a cosignature ends each part of two-proposals. Where a part has no place for one, a third part lists them.
+//! In a post-quantum cluster, a cosignature ends each part of two-proposals. Where a part has no field for
+//! its cosignature, a third part lists the cosignatures.
 
 use super::pbft::{Begun, Change, EpochVote, NewView, Vote};
 use super::pbft_change::put_vote;
@@ -22,7 +23,7 @@ use crate::base::{Digest, GroupId, NodeId, Slot, View};
 use crate::crypto::{COSIGNATURE_BYTES, Cosignature, Signature};
 use bytes::{BufMut, Bytes};
 
-/// What a primary signed at once: view, assignments, signature.
+/// The assignments that a primary has covered with one signature, with their view.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SignedProposals {
     /// The view in which the assignment was made.
@@ -31,37 +32,37 @@ pub struct SignedProposals {
     pub votes: Vec<Vote>,
     /// The primary's signature over [`super::pbft::signed_proposals`].
     pub signature: Signature,
-    /// The ML-DSA signature of the same, in a post-quantum cluster.
+    /// The ML-DSA signature of the same digest, in a post-quantum cluster.
     pub cosignature: Cosignature,
 }
 
-/// Words of one replica that a correct one would not have signed.
+/// Statements signed by one replica that a correct replica would not have signed.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Proof {
     /// Two values for one slot of one view.
     Proposals(SignedProposals, SignedProposals),
-    /// Two states at one slot.
+    /// Two state digests for one slot.
     Checkpoints((Vote, Signature), (Vote, Signature)),
     /// Two view-changes for one view.
     Changes(Box<Change>, Box<Change>),
     /// A new-view whose view-changes do not allow its view to begin.
     NewView(Box<NewView>),
-    /// Another state than the one that a quorum has signed.
+    /// A checkpoint whose digest differs from the one that a quorum has signed.
     Checkpoint {
-        /// The word that is false.
+        /// The accused replica's checkpoint vote, with its signature.
         signed_vote: (Vote, Signature),
-        /// What the others have there.
+        /// The digest that the quorum has signed for the same slot.
         digest: Digest,
         /// The quorum's signatures over `digest`.
         others: Vec<(NodeId, Signature)>,
     },
-    /// Two beginnings of one view.
+    /// Two different new-views for one view.
     NewViews(Begun, Begun),
-    /// Two ends of one epoch.
+    /// Two different votes for the start of one epoch.
     EpochVotes(EpochVote, EpochVote),
 }
 
-/// Who is convicted of what, in which group.
+/// A proof, with the replica that it shows to be faulty and that replica's group.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Accusation {
     /// The group in which the violation occurred.
@@ -90,7 +91,7 @@ impl SignedProposals {
         bytes.put_slice(self.cosignature.bytes());
         bytes.into()
     }
-    /// Reads them back. `None` when the bytes are not exactly what `encode` gives.
+    /// Decodes the assignments. Returns `None` unless `encode` could have produced exactly these bytes.
     pub fn decode(bytes: &[u8]) -> Option<SignedProposals> {
         let (view, rest) = bytes.split_first_chunk::<8>()?;
         let (signature, rest) = rest.split_first_chunk::<64>()?;
@@ -125,7 +126,7 @@ fn read_signed_vote(bytes: &[u8]) -> Option<(Vote, Signature)> {
     Some((read_vote(vote), Signature(signature.try_into().ok()?)))
 }
 
-/// A view stands where a word has its slot.
+/// Encodes a new-view summary like a signed vote, with the view in place of the slot.
 fn begun(Begun { view, digest, signature }: &Begun) -> Vec<u8> {
     encode_signed_vote(&(Vote { slot: Slot(view.0), digest: *digest }, *signature))
 }
@@ -146,7 +147,7 @@ impl Proof {
             Proof::EpochVotes(..) => 7,
         }
     }
-    /// The number of its signatures that have no cosignature beside them.
+    /// Returns the number of the proof's signatures whose cosignature is not stored in the same part.
     pub(crate) fn bare_signatures(&self) -> usize {
         match self {
             Proof::Proposals(..) | Proof::Changes(..) | Proof::NewView(_) => 0,
@@ -154,26 +155,26 @@ impl Proof {
             Proof::Checkpoint { others, .. } => 1 + others.len(),
         }
     }
-    /// The view that it is about, where it is about one.
+    /// Returns the view that the proof is about, if there is one.
     pub fn view(&self) -> Option<View> {
         match self {
             Proof::Proposals(proposals, _) => Some(proposals.view),
             Proof::Changes(change, _) => Some(change.view),
             Proof::NewView(view) => Some(view.view),
             Proof::NewViews(one, _) => Some(one.view),
-            // The members of the epoch that ends say who follows.
+            // Epoch votes are signed by the members of the epoch that ends.
             Proof::EpochVotes(one, _) => Some(View::first_of(one.epoch.saturating_sub(1))),
             Proof::Checkpoints(..) | Proof::Checkpoint { .. } => None,
         }
     }
-    /// A slot that it is about; zero where it is about a view.
+    /// Returns the slot of a proof about checkpoints, and zero for any other proof.
     pub fn slot(&self) -> Slot {
         match self {
             Proof::Checkpoints((vote, _), _) | Proof::Checkpoint { signed_vote: (vote, _), .. } => vote.slot,
             _ => Slot::ZERO,
         }
     }
-    /// What it is, in a word.
+    /// Returns the name of the proof's kind.
     pub fn name(&self) -> &'static str {
         match self {
             Proof::Proposals(..) => "two-proposals",
@@ -185,7 +186,7 @@ impl Proof {
             Proof::EpochVotes(..) => "two-successions",
         }
     }
-    /// What was done where, for people.
+    /// Describes the violation for operators.
     pub fn describe(&self) -> String {
         match self {
             Proof::Proposals(one, other) => {
@@ -222,12 +223,12 @@ impl Proof {
             Proof::Changes(one, other) => vec![one.encode(), other.encode()],
             Proof::NewView(view) => vec![view.encode()],
             Proof::Checkpoint { signed_vote: false_vote, digest, others } => {
-                let mut truth = digest.0.to_vec();
+                let mut quorum_part = digest.0.to_vec();
                 for (node, signature) in others {
-                    truth.put_u8(node.0);
-                    truth.put_slice(&signature.0);
+                    quorum_part.put_u8(node.0);
+                    quorum_part.put_slice(&signature.0);
                 }
-                vec![encode_signed_vote(false_vote), truth]
+                vec![encode_signed_vote(false_vote), quorum_part]
             }
             Proof::NewViews(one, other) => vec![begun(one), begun(other)],
             Proof::EpochVotes(one, other) => {
@@ -245,8 +246,8 @@ impl Proof {
                 Some(Proof::Changes(Box::new(Change::decode(one)?), Box::new(Change::decode(other)?)))
             }
             (4, [view]) => Some(Proof::NewView(Box::new(NewView::decode(view)?))),
-            (5, [false_vote, truth]) => {
-                let (digest, rest) = truth.split_first_chunk::<32>()?;
+            (5, [false_vote, quorum_part]) => {
+                let (digest, rest) = quorum_part.split_first_chunk::<32>()?;
                 let (others, left) = rest.as_chunks::<65>();
                 let one = |bytes: &[u8; 65]| {
                     let (node, signature) = bytes.split_first().expect("it has 65 bytes");
@@ -277,7 +278,7 @@ impl Accusation {
         }
         out.into()
     }
-    /// Reads it back. `None` when the bytes are not exactly what `encode` gives.
+    /// Decodes an accusation. Returns `None` unless `encode` could have produced exactly these bytes.
     pub fn decode(bytes: &[u8]) -> Option<Accusation> {
         let rest = bytes.strip_prefix(MAGIC)?;
         let (group, rest) = rest.split_first_chunk::<4>()?;
@@ -286,7 +287,7 @@ impl Accusation {
         while !rest.is_empty() {
             let (length, behind) = rest.split_first_chunk::<4>()?;
             let (part, behind) = behind.split_at_checked(u32::from_le_bytes(*length) as usize)?;
-            // No kind has more.
+            // No kind of proof has more than three parts.
             if 3 <= parts.len() {
                 return None;
             }
@@ -318,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_survives_its_bytes_and_every_cut_is_noticed() {
+    fn every_kind_round_trips_and_every_truncation_is_noticed() {
         let proposals = |value| SignedProposals {
             view: View(3),
             votes: vec![vote(7, 1), vote(8, value)],

@@ -8,7 +8,7 @@ use crate::base::Body;
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// A [`NewView`] whose clones share it and its bytes.
+/// A [`NewView`] with its encoding. Clones share both.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SharedView {
     new_view: Arc<NewView>,
@@ -17,11 +17,12 @@ pub struct SharedView {
 }
 
 impl SharedView {
-    /// Reads it from the body of a message or record, which it keeps. `None` as for [`NewView::decode`].
+    /// Decodes the body of a message or record, and keeps that body. Returns `None` where [`NewView::decode`]
+    /// does.
     pub fn decode(body: Body) -> Option<SharedView> {
         Some(SharedView { new_view: NewView::decode(body.bytes())?.into(), body })
     }
-    /// As the body of a message or record.
+    /// Returns the encoding, as the body of a message or record.
     pub fn body(&self) -> &Body {
         &self.body
     }
@@ -29,7 +30,7 @@ impl SharedView {
     pub fn detached(&self) -> SharedView {
         SharedView { new_view: self.new_view.clone(), body: self.body.detached() }
     }
-    /// The value, to be changed or kept by itself.
+    /// Returns an owned `NewView`, which is copied if it is still shared.
     pub fn into_inner(self) -> NewView {
         Arc::unwrap_or_clone(self.new_view)
     }

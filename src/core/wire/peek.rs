@@ -39,7 +39,7 @@ mod tests {
     use crate::wire::sealer::Sealer;
 
     #[test]
-    fn whoever_looks_on_sees_what_was_sealed_and_nothing_of_an_encrypted_link() {
+    fn peek_decodes_plain_frames_but_not_encrypted_ones() {
         for is_encrypted in [false, true] {
             let mut sealer = Sealer::new(NodeId(1), DirectionKeys::derive(&[1; 32], is_encrypted));
             let message: Message = raft::Message::TimeoutNow { term: Term(5) }.into();

@@ -1,4 +1,5 @@
-//! The messages that Raft replicas exchange (thesis 3.3 to 3.5, 5, 6.4, 9.6).
+//! The messages that Raft replicas exchange. Section numbers refer to Ongaro's Raft thesis (3.3 to 3.5, 5,
+//! 6.4, 9.6). A *slot* is a log index.
 
 use super::Entry;
 use crate::base::{Body, Instant, NodeId, Slot, Stamp, Term};
@@ -16,29 +17,30 @@ pub enum Message {
         last_term: Term,
         /// Whether this is a pre-vote.
         pre: bool,
-        /// The old leader asked for this election (3.10): granted without regard to the leader lease.
+        /// Whether the old leader asked for this election (3.10). The vote is then granted without regard to
+        /// the leader's lease.
         transfer: bool,
     },
     /// The reply to `Vote`.
     VoteReply {
         /// The voter's term; in a granted pre-vote the term that was asked about.
         term: Term,
-        /// Whether it voted for the candidate.
+        /// Whether the voter grants its vote.
         granted: bool,
         /// Whether this answers a pre-vote.
         pre: bool,
     },
-    /// AppendEntries (3.5). Without entries the question whether the logs agree at `prev_slot`.
+    /// AppendEntries (3.5). Without entries, it only asks whether the logs match at `prev_slot`.
     Append {
         /// The leader's term.
         term: Term,
-        /// The place before the first entry.
+        /// The slot before the first entry.
         prev_slot: Slot,
         /// The term of the entry at `prev_slot`.
         prev_term: Term,
         /// The leader's commit index.
         commit: Slot,
-        /// Consecutive, from `prev_slot + 1`.
+        /// Consecutive entries, starting at `prev_slot + 1`.
         entries: Vec<Entry>,
         /// The newest round of leadership confirmation (6.4); echoed in the reply.
         round: u64,
@@ -47,30 +49,33 @@ pub enum Message {
     AppendReply {
         /// The follower's term.
         term: Term,
-        /// Whether `prev` matched.
+        /// Whether the logs matched at `prev_slot`.
         outcome: AppendOutcome,
         /// Echo of `Append::round`.
         round: u64,
     },
-    /// The leader lives (3.4). It says nothing of where the follower's log should stand, so it may overtake any amount of data.
+    /// Shows that the leader is alive (3.4). It has no consistency check, so it may overtake any amount of
+    /// data.
     Heartbeat {
         /// The leader's term.
         term: Term,
-        /// The leader's commit index, as far as the follower is known to agree.
+        /// The leader's commit index, capped at the last slot at which the follower is known to match.
         commit: Slot,
         /// The newest round of leadership confirmation (6.4); echoed in the reply.
         round: u64,
     },
-    /// The answer. It acknowledges no entry.
+    /// The reply to `Heartbeat`. It acknowledges no entry.
     HeartbeatReply {
         /// The follower's term.
         term: Term,
         /// Echo of `Heartbeat::round`.
         round: u64,
-        /// The follower does not know that its log agrees up to what the heartbeat calls committed: it has started anew.
+        /// Whether the follower cannot confirm that its log matches up to the heartbeat's commit index,
+        /// because it has restarted.
         lags: bool,
     },
-    /// A piece of a snapshot (5.1), for a follower whose next entry has left the leader's log.
+    /// A chunk of a snapshot (5.1), for a follower whose next entry has been compacted out of the leader's
+    /// log.
     Chunk {
         /// The leader's term.
         term: Term,
@@ -80,14 +85,14 @@ pub enum Message {
         slot_term: Term,
         /// The timestamp of the entry at `slot`.
         stamp: Stamp,
-        /// Where the piece begins, in bytes.
+        /// The chunk's offset, in bytes.
         offset: u64,
         /// The snapshot's whole size in bytes.
         total: u64,
         /// The chunk's bytes.
         body: Body,
     },
-    /// How far the pieces have come; the leader goes on from there (resumable).
+    /// Reports how much of the snapshot has arrived. The leader resumes the transfer from there.
     ChunkReply {
         /// The follower's term.
         term: Term,
@@ -102,19 +107,19 @@ pub enum Message {
     ReadIndex {
         /// The sender's term.
         term: Term,
-        /// The sender's number for it; rises.
+        /// Identifies the request. It increases with each request of the sender.
         id: u64,
     },
-    /// The read index: everything acknowledged before the question was asked lies at or below `slot`.
+    /// The read index: every write that was acknowledged before the request was sent lies at or below `slot`.
     ReadIndexReply {
         /// The leader's term.
         term: Term,
         /// The `id` of the `ReadIndex` that this answers.
         id: u64,
-        /// `None`: this node does not lead; ask again elsewhere.
+        /// The read index, or `None` if the sender is not the leader and the request must go to another node.
         slot: Option<Slot>,
     },
-    /// Start an election at once (3.10): the leader hands over.
+    /// Tells the receiver to start an election at once, to transfer leadership (3.10).
     TimeoutNow {
         /// The leader's term.
         term: Term,
@@ -185,36 +190,38 @@ pub enum Signal {
         /// See `ReadIndex::id`.
         id: u64,
     },
-    /// The leader lists the receiver with this generation. A replica with a generation ignores all else until it has a term.
+    /// The leader lists the receiver with this generation, which counts the earlier holders of the receiver's
+    /// position. A replica whose generation is above 0 ignores all other messages until it has a term.
     Welcome {
         /// The generation of the receiver's member id.
         generation: u32,
     },
     /// A witness's report on the entries that it holds.
     Holdings {
-        /// They have reached its limit.
+        /// Whether the entries have reached the witness's limit.
         full: bool,
     },
 }
 
-/// What a follower says to an append.
+/// A follower's answer to an append.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AppendOutcome {
-    /// The log agrees with the leader's up to `slot`, durably.
+    /// The follower's durable log matches the leader's up to `slot`.
     Matched {
         /// The last slot that is known to agree.
         slot: Slot,
     },
-    /// The log does not agree at `prev_slot`: the leader goes on looking at or below `slot`, whose term here is `term`
-    /// (back over a term at a time, 3.5).
+    /// The logs do not match at `prev_slot`. The leader continues its search at or below `slot`, and skips a
+    /// whole term at a time (3.5).
     Conflict {
-        /// The place that was refused, so that a late reply can be told. Zero reports lost entries (`raft::loss`).
+        /// The `prev_slot` of the rejected append, so that the leader can recognise a late reply. Zero
+        /// reports lost entries (`raft::loss`).
         prev_slot: Slot,
         /// The highest slot at which the logs may still match.
         slot: Slot,
         /// The term of the follower's entry at `slot`.
         term: Term,
     },
-    /// The leader is of an older term.
+    /// The append is from a leader of an older term.
     Stale,
 }

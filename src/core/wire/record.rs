@@ -3,29 +3,23 @@
 use super::{Entry, honeybadger, paxos, pbft};
 use crate::base::{Body, GroupId, NodeId, Slot, Stamp, Term};
 
-/// What a core wants stored, in the one stream of its shard.
+/// A record that a protocol core writes to its shard's log, which all groups of the shard share.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Record {
     /// The term and whom this replica voted for in it (Raft thesis 3.3, "persistent state").
     Vote {
-        /// The group that this belongs to.
         group: GroupId,
         /// The current term. It never decreases.
         term: Term,
-        /// At most one a term.
+        /// The candidate voted for. A replica casts at most one vote per term.
         vote: Option<NodeId>,
     },
-    /// Cuts every entry of the group at `entry.slot` and above, then appends.
-    Entry {
-        /// The group that this belongs to.
-        group: GroupId,
-        /// The entry to append.
-        entry: Entry,
-    },
-    /// A durable snapshot holds everything up to `slot`: older records may go. With `reset`, everything above goes too (a leader's
-    /// snapshot replaced a log that did not agree with it).
+    /// Truncates the group's log from `entry.slot` on, and then appends the entry.
+    Entry { group: GroupId, entry: Entry },
+    /// A durable snapshot holds everything up to `slot`, so older records may be deleted. With `reset`, all
+    /// later entries are discarded too, because a leader's snapshot has replaced a log that conflicted with
+    /// it.
     Compaction {
-        /// The group that this belongs to.
         group: GroupId,
         /// The snapshot's last slot.
         slot: Slot,
@@ -33,12 +27,11 @@ pub enum Record {
         term: Term,
         /// The timestamp of the entry at `slot`.
         stamp: Stamp,
-        /// Whether entries above `slot` are void.
+        /// Whether the entries above `slot` are discarded.
         reset: bool,
     },
-    /// The floor of a witness, which has no snapshot. Needs feature level 3.
+    /// The compaction point of a witness, which has no snapshot. Needs feature level 3.
     Marker {
-        /// The group that this belongs to.
         group: GroupId,
         /// The last slot that the witness need not hold.
         slot: Slot,
@@ -46,38 +39,23 @@ pub enum Record {
         term: Term,
         /// At most the timestamp of that entry.
         stamp: Stamp,
-        /// Whether entries above `slot` are void.
+        /// Whether the entries above `slot` are discarded.
         reset: bool,
         /// The committed membership, as [`Members`](super::members::Members) encodes it. Never empty.
         members: Body,
     },
-    /// What a PBFT replica must not forget.
-    Pbft {
-        /// The group that this belongs to.
-        group: GroupId,
-        /// The PBFT state to persist.
-        note: pbft::Note,
-    },
-    /// What a Paxos or Multi-Paxos replica must not forget.
-    Paxos {
-        /// The group that this belongs to.
-        group: GroupId,
-        /// The state to persist.
-        note: paxos::Note,
-    },
-    /// What a HoneyBadgerBFT replica must not forget.
-    HoneyBadger {
-        /// The group that this belongs to.
-        group: GroupId,
-        /// The state to persist.
-        note: honeybadger::Note,
-    },
+    /// Persistent state of a PBFT replica.
+    Pbft { group: GroupId, note: pbft::Note },
+    /// Persistent state of a Paxos or Multi-Paxos replica.
+    Paxos { group: GroupId, note: paxos::Note },
+    /// Persistent state of a HoneyBadgerBFT replica.
+    HoneyBadger { group: GroupId, note: honeybadger::Note },
     /// The newest catalog that the shard follows. It precedes every record of the groups that it adds.
     Catalog {
         /// The encoded catalog.
         body: Body,
     },
-    /// The group is gone for good, with all its records.
+    /// Deletes the group permanently, with all its records.
     Drop {
         /// The group that was dropped.
         group: GroupId,

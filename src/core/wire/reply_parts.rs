@@ -1,18 +1,20 @@
-//! Carries a [`Reply`] that exceeds a frame to a node that is not a member of the group, from feature level 4 on.
+//! Splits a [`Reply`] that exceeds a frame into parts and reassembles it, for a node that is not a member of
+//! the group. It needs feature level 4.
 //!
-//! Each part is a reply in [`LANE`], whose body is `lane u8 · offset u32 · total u32 · bytes`, little endian. Parts are sent in order.
-//! After a loss the receiver retries its batch, and gets all parts again.
+//! Each part is a reply whose `lane` field is [`LANE`]. Its body is
+//! `lane u8 · offset u32 · total u32 · bytes`, little endian, where `lane` is that of the whole reply. Parts
+//! are sent in order. After a loss the receiver retries its batch, and gets all parts again.
 
 use super::forward::Reply;
 use crate::base::Body;
 use crate::limits::{BATCH_REPLIES_MAX, FORWARDED_REPLIES_MAX, KIB};
 use bytes::Buf;
 
-/// No shard has this number.
+/// The `lane` value that marks a reply as a part. No shard has this number.
 pub const LANE: u8 = 250;
 /// The longest reply. It also fits one frame to a native client.
 pub const BYTES_MAX: usize = BATCH_REPLIES_MAX + FORWARDED_REPLIES_MAX;
-/// A heartbeat may have to wait for one part.
+/// The size of a part. It is small because a heartbeat may have to wait behind one part.
 pub const PART_BYTES: usize = 256 * KIB;
 
 /// The part of `reply` that begins at `offset`.
@@ -24,16 +26,17 @@ pub fn part(reply: &Reply, offset: usize) -> Reply {
     Reply { lane: LANE, digest: body.hash(), body, ..*reply }
 }
 
-/// What has arrived of one sender's reply.
+/// The parts that have arrived of one sender's reply.
 #[derive(Default)]
 pub struct Assembly {
-    /// Its boot, lane and sequence.
+    /// The reply's `boot`, `lane` and `sequence`.
     of: (u64, u8, u64),
     bytes: Vec<u8>,
 }
 
 impl Assembly {
-    /// Returns the reply with its last part. A part that does not continue the others discards them.
+    /// Adds a part, and returns the whole reply if it was the last one. A part that does not continue the
+    /// earlier parts discards them.
     pub fn add(&mut self, part: &Reply) -> Option<Reply> {
         let (mut header, more) = part.body.bytes().split_at_checked(9)?;
         let (lane, offset, total) =
@@ -49,11 +52,11 @@ impl Assembly {
         let body = (self.bytes.len() == total).then(|| Body::new(std::mem::take(&mut self.bytes).into()))?;
         Some(Reply { lane, digest: body.hash(), body, ..*part })
     }
-    /// Whether no reply is partly here.
+    /// Returns whether no reply is being assembled.
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
     }
-    /// The sequence of that reply.
+    /// Returns the sequence number of the reply that is being assembled.
     pub fn sequence(&self) -> u64 {
         self.of.2
     }

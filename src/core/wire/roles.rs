@@ -8,9 +8,9 @@ use crate::base::{Arrange, NodeId, NodeSet};
 use crate::crypto::{ClusterId, HybridSignature};
 use bytes::BufMut;
 
-/// An approval has two signatures at most.
+/// The size of the largest approval by the operator, which has two signatures.
 const APPROVAL_BYTES_MAX: usize = 2 * HybridSignature::size(true);
-/// In place of an approval's length, this announces a length of two bytes.
+/// In the place of an approval's one-byte length, this value says that a two-byte length follows.
 const LONG_APPROVAL: u8 = u8::MAX;
 /// The most bytes that roles add to an encoded membership.
 pub(super) const ROLES_BYTES_MAX: usize = 5 * 8 + 3 + APPROVAL_BYTES_MAX;
@@ -69,7 +69,8 @@ impl Membership {
     #[must_use]
     pub fn change_to(&self, target: Membership) -> Membership {
         let none = NodeSet::default();
-        // Epoch 0 has `group.f` whatever the protocol, and these members need not number 3f + 1.
+        // Clear `faulty`: epoch 0 has the configured `group.f` whatever the protocol, but a crash-tolerant
+        // group need not have 3f + 1 members.
         let mut next =
             Membership { epoch: self.epoch + 1, faulty: 0, outgoing: none, leaving: none, ..target };
         next.staged = next.staged.and(next.learners);
@@ -140,7 +141,7 @@ impl ReconfigRequest {
     pub fn immediate(cluster: ClusterId, membership: Membership) -> ReconfigRequest {
         ReconfigRequest { cluster, window: 0, checkpoint_every: 1, membership }
     }
-    /// Whether it is of that kind.
+    /// Returns whether the request was made by `immediate`.
     pub fn is_immediate(&self) -> bool {
         (self.window, self.checkpoint_every) == (0, 1)
     }

@@ -12,22 +12,22 @@ use crate::crypto::DirectionKeys;
 use crate::crypto::link_keys::CIPHER_OVERHEAD;
 use bytes::Bytes;
 
-/// Seals what this node says over one link.
+/// Builds and authenticates the frames that this node sends over one link.
 pub struct Sealer {
     from: NodeId,
-    /// By lane.
+    /// The keys, indexed by priority.
     keys: [DirectionKeys; 2],
-    /// Bytes of the largest frame.
-    most: usize,
+    /// The size limit of a frame, in bytes.
+    frame_bytes_max: usize,
     drafts: [Draft; 2],
-    /// Of the message that is being taken; kept for its capacity.
+    /// The bodies of the message that is being added. The vector is reused for its capacity.
     bodies: Vec<Body>,
 }
 
 /// Messages that will share a frame.
 #[derive(Default)]
 struct Draft {
-    /// The next frame's number.
+    /// The counter of the next frame.
     counter: u64,
     table: Vec<u8>,
     headers: HeaderBuffer,
@@ -39,22 +39,22 @@ struct Draft {
 /// A frame ready to be sent.
 #[derive(Clone, Debug)]
 pub struct Sealed {
-    /// In this order; bodies are references to the bytes that came in.
+    /// The frame's bytes, in order. Bodies are shared with the original buffers and not copied.
     pub parts: Vec<Bytes>,
-    /// Sum of the parts.
+    /// The total length of the parts.
     pub bytes: usize,
     /// The number of messages in the frame.
     pub messages: usize,
 }
 
-/// Why a message was not taken.
+/// Why a message was not added to a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NotTaken {
-    /// Seal what has been taken first.
+    /// The frame is full and must be sealed first.
     Full,
-    /// It fits in no frame.
+    /// The message does not fit even an empty frame.
     TooLarge {
-        /// What its frame would have, at least.
+        /// The minimum size of a frame with this message.
         bytes: usize,
         /// The number of bodies in the message.
         bodies: usize,
@@ -62,31 +62,38 @@ pub enum NotTaken {
 }
 
 impl Sealer {
-    /// For a link that just came up.
+    /// Creates the sealer for a newly established link.
     pub fn new(from: NodeId, keys: DirectionKeys) -> Sealer {
         let keys = keys.split_by_priority();
-        Sealer { from, keys, most: FRAME_BYTES_MAX, drafts: Default::default(), bodies: Vec::new() }
+        Sealer {
+            from,
+            keys,
+            frame_bytes_max: FRAME_BYTES_MAX,
+            drafts: Default::default(),
+            bodies: Vec::new(),
+        }
     }
-    /// Uses the lane's next keys from the next frame on. Call it at most once per frame. The receiver must support feature level 3.
+    /// Switches a priority to its next keys, from the next frame on. Call it at most once per frame. The
+    /// receiver must support feature level 3.
     pub fn renew(&mut self, priority: Priority) {
         self.keys[priority as usize] = self.keys[priority as usize].renewed();
         self.drafts[priority as usize].counter += RENEWAL_STEP;
     }
-    /// Frames may be as long as this one takes them.
+    /// Sets the size limit of frames to the largest that `to` accepts.
     pub fn allow(&mut self, to: NodeId) {
-        self.most = bytes_max(to);
+        self.frame_bytes_max = bytes_max(to);
     }
-    /// Adds a message to the lane's next frame.
+    /// Adds a message to the next frame of this priority.
     pub fn push(&mut self, priority: Priority, group: GroupId, message: &Message) -> Result<(), NotTaken> {
         let overhead = overhead(&self.keys[priority as usize], usize::MAX);
         let draft = &mut self.drafts[priority as usize];
-        // Once only: the body of a view-change is made and hashed for it.
+        // Collect the bodies only once, because a view-change's body is encoded and hashed on each call.
         codec::for_each_body(message, |body| self.bodies.push(body.clone()));
         let bytes = codec::headers_bound(message)
             + self.bodies.iter().map(|body| TABLE_LINE + body.len()).sum::<usize>();
         let (bodies, taken) = (self.bodies.len(), self.bodies.drain(..));
         let alone = HEADER_BYTES + overhead + bytes;
-        if self.most < alone || BODIES_MAX < bodies {
+        if self.frame_bytes_max < alone || BODIES_MAX < bodies {
             return Err(NotTaken::TooLarge { bytes: alone, bodies });
         }
         let full = draft.messages == MESSAGES_MAX
@@ -106,15 +113,16 @@ impl Sealer {
         draft.messages += 1;
         Ok(())
     }
-    /// Messages that wait in the lane's next frame.
+    /// Returns the number of messages that wait for the next frame of this priority.
     pub fn waiting(&self, priority: Priority) -> usize {
         self.drafts[priority as usize].messages
     }
-    /// The bytes of the messages that wait in both lanes.
+    /// Returns the bytes of the waiting messages of both priorities.
     pub fn waiting_bytes(&self) -> usize {
         self.drafts.iter().map(|draft| draft.bytes() - HEADER_BYTES).sum()
     }
-    /// Seals the lane's next frame, with or without messages in it: an empty one says that this node lives.
+    /// Finishes and authenticates the next frame of this priority. A frame without messages serves as a
+    /// keepalive.
     pub fn seal(&mut self, priority: Priority) -> Sealed {
         self.seal_sharing(priority, &mut SharedBodies::default())
     }
@@ -133,16 +141,16 @@ impl Sealer {
             counter: draft.counter,
             mac: [0; 32],
         };
-        assert!(header.length <= self.most);
+        assert!(header.length <= self.frame_bytes_max);
         assert_eq!(draft.table.len() + draft.headers.len(), header.front());
         let bound = header.bound_bytes();
         let mut hasher = keys.mac_hasher();
         [&bound[..], &draft.table, &draft.headers].iter().for_each(|part| hasher.add(part));
         let mac = hasher.mac();
         let sealed = if encrypted {
-            draft.hidden(&header, &bound, &mac, keys, shared)
+            draft.build_encrypted(&header, &bound, &mac, keys, shared)
         } else {
-            draft.open_to_read(&header, &bound, &mac)
+            draft.build_plain(&header, &bound, &mac)
         };
         draft.start_next();
         sealed
@@ -171,7 +179,7 @@ impl Draft {
         self.body_bytes = 0;
         self.messages = 0;
     }
-    fn open_to_read(&mut self, header: &Header, bound: &[u8; HEADER_BOUND], mac: &[u8; 32]) -> Sealed {
+    fn build_plain(&mut self, header: &Header, bound: &[u8; HEADER_BOUND], mac: &[u8; 32]) -> Sealed {
         let mut front = Vec::with_capacity(HEADER_BYTES + header.front());
         [&bound[..], mac, &self.table, &self.headers].iter().for_each(|part| front.extend_from_slice(part));
         let mut parts = Vec::with_capacity(1 + self.bodies.len());
@@ -179,8 +187,8 @@ impl Draft {
         parts.append(&mut self.bodies);
         Sealed { parts, bytes: header.length, messages: self.messages }
     }
-    /// One copy of the bodies is the price of secrecy.
-    fn hidden(
+    /// Builds an encrypted frame. Encryption costs one copy of the bodies.
+    fn build_encrypted(
         &mut self,
         header: &Header,
         bound: &[u8; HEADER_BOUND],

@@ -1,23 +1,26 @@
-//! The rule that applies each batch at most once, and in the order in which its origin created it (see
-//! [`super::Entry`]).
+//! The rule that applies each batch at most once, and in the order in which its origin (the front end or
+//! client that submitted it) created it. See [`super::Entry`].
 //!
-//! Each batch carries a gapless sequence number and a *floor*: the origin has completed or abandoned all lower numbers. Keeping the last
-//! applied number of each origin takes less space than a bitmap window, and also preserves order.
+//! Each batch carries a gapless sequence number and `min_pending`: the origin has completed or abandoned all
+//! batches with lower numbers. Keeping the last applied number of each origin takes less space than a bitmap
+//! window, and also preserves order.
 
 use crate::base::canary::{self, Canary};
 
-/// What becomes of a batch when its entry is applied.
+/// What happens to a batch when its entry is applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// It takes effect, and becomes the origin's last.
+    /// The batch takes effect, and becomes the origin's last applied batch.
     Applied,
-    /// It, or a later one, took effect before: nothing happens.
+    /// This batch or a later one has already taken effect, so it is ignored.
     Duplicate,
-    /// A batch that its origin had not yet given up is missing before it: nothing happens, the origin sends both again.
+    /// An earlier batch that the origin has not abandoned is missing. This batch is ignored, and the origin
+    /// sends both again.
     Gap,
 }
 
-/// Judges the batch `sequence`, made when all below `min_pending` were settled or given up, of an origin whose last applied batch is `last`.
+/// Classifies the batch `sequence` of an origin whose last applied batch is `last`. When the origin created
+/// the batch, it had completed or abandoned all batches below `min_pending`.
 pub fn classify(last: u64, sequence: u64, min_pending: u64) -> Verdict {
     if sequence <= last && !canary::on(Canary::DuplicateApplied) {
         Verdict::Duplicate

@@ -140,12 +140,12 @@ fn raft_message() -> impl Strategy<Value = raft::Message> {
     ]
 }
 
-/// None for one in four.
+/// Returns a signature, or none for one `n` in four.
 fn signature(n: u64) -> Signature {
     if n.is_multiple_of(4) { Signature::NONE } else { Signature([n as u8 | 1; 64]) }
 }
 
-/// None for one in three.
+/// Returns a set of nodes, which is empty for one `n` in three.
 fn awaited(n: u64) -> NodeSet {
     NodeSet(if n.is_multiple_of(3) { 0 } else { n })
 }
@@ -414,7 +414,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn what_was_sealed_opens_to_the_same_messages(messages in messages(), encrypt: bool, misaligned: bool) {
+    fn a_sealed_frame_opens_to_the_same_messages(messages in messages(), encrypt: bool, misaligned: bool) {
         let (mut sealer, mut opener) = ends(encrypt);
         let frame = joined(&sealed(&mut sealer, Priority::Bulk, &messages));
         let frame = if misaligned { Bytes::from([&[0], &frame[..]].concat()).slice(1..) } else { frame.into() };
@@ -448,15 +448,15 @@ proptest! {
         prop_assert!(opener.open(frame.into(), &mut Vec::new()).is_err());
     }
 
-    /// What a peer with good keys and bad intentions could send: heads that pass the tag and are anything.
+    /// A malicious peer with valid keys can send arbitrary message headers under a valid MAC.
     #[test]
-    fn heads_are_read_without_panic_and_have_one_encoding(mut bytes in prop::collection::vec(any::<u8>(), 0..400)) {
+    fn headers_are_read_without_panic_and_have_one_encoding(mut bytes in prop::collection::vec(any::<u8>(), 0..400)) {
         bytes.resize(bytes.len().next_multiple_of(16), 0);
         only_canonical(&bytes)?;
     }
 
     #[test]
-    fn changed_heads_are_read_without_panic_and_have_one_encoding(
+    fn changed_headers_are_read_without_panic_and_have_one_encoding(
         message in message(), changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4),
     ) {
         let mut headers = codec::HeaderBuffer::new();
@@ -468,7 +468,7 @@ proptest! {
         only_canonical(&headers)?;
     }
 
-    /// The worst peer: it has the keys, so what it changes passes the tag.
+    /// The peer has the keys, so the frames that it alters still have a valid MAC.
     #[test]
     fn a_peer_with_good_keys_can_be_wrong_in_every_byte_without_a_panic(
         messages in messages(),
@@ -493,7 +493,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_no_frame(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn random_bytes_are_not_a_frame(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         prop_assert!(ends(false).1.open(bytes.clone().into(), &mut Vec::new()).is_err());
         prop_assert!(ends(true).1.open(bytes.into(), &mut Vec::new()).is_err());
     }
@@ -527,7 +527,7 @@ proptest! {
     }
 }
 
-/// Decodes heads of any content; what is accepted must encode to the same bytes.
+/// Decodes arbitrary message headers, and checks that whatever is accepted encodes to the same bytes.
 fn only_canonical(bytes: &[u8]) -> Result<(), TestCaseError> {
     let mut aligned = codec::HeaderBuffer::new();
     aligned.extend_from_slice(bytes);
@@ -554,7 +554,7 @@ fn append(bodies: usize, len: usize) -> Message {
 }
 
 #[test]
-fn a_repeated_a_missing_and_an_overtaken_frame_end_the_link_but_lanes_may_overtake() {
+fn repeated_missing_or_reordered_frames_close_the_link_but_priorities_may_overtake() {
     let (mut sealer, mut opener) = ends(false);
     let mut out = Vec::new();
     let mut next =
@@ -598,7 +598,7 @@ fn bodies_are_references_on_the_way_out_and_slices_of_the_frame_on_the_way_in() 
 }
 
 #[test]
-fn who_keeps_a_short_body_does_not_keep_the_long_frame_in_which_it_came() {
+fn a_short_body_does_not_keep_its_long_frame_in_memory() {
     let (mut sealer, mut opener) = ends(false);
     let messages = [10, 100_000].map(|len| (GroupId(1), append(1, len)));
     let frame = Bytes::from(joined(&sealed(&mut sealer, Priority::Bulk, &messages)));
@@ -635,9 +635,9 @@ fn a_frame_is_full_at_each_of_its_limits_and_a_message_that_fits_in_none_is_not_
     assert_eq!(sealer.waiting(Priority::Bulk), MESSAGES_MAX);
 }
 
-/// Its length is a liar's choice, and the log of whoever takes it relies on the limit.
+/// A Byzantine peer can choose a batch's length, and the receiver's log relies on the limit.
 #[test]
-fn a_batch_that_no_log_would_take_ends_the_link_however_it_comes() {
+fn an_oversized_batch_in_any_message_closes_the_link() {
     let opened = |length: usize, way: fn(Body) -> Message| {
         let (mut sealer, mut opener) = ends(false);
         let frame =
@@ -663,7 +663,7 @@ fn a_batch_that_no_log_would_take_ends_the_link_however_it_comes() {
 }
 
 #[test]
-fn an_empty_frame_says_that_its_sender_lives() {
+fn an_empty_frame_is_a_valid_keepalive() {
     let (mut sealer, mut opener) = ends(false);
     let alive = sealer.seal(Priority::Urgent);
     assert_eq!(alive.bytes, HEADER_BYTES);

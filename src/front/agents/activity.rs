@@ -6,14 +6,15 @@ use quorate_learn::detect::ClientSample;
 use std::time::Duration;
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// Further connections of a period are not counted.
+/// The maximum number of connections that are counted in one period.
 const SAMPLES_MAX: usize = 4096;
 
 /// The connections that were active in this period.
 #[derive(Default)]
 pub(crate) struct Activity {
     samples: Vec<ClientSample>,
-    /// For each seat, the index of its sample. It is valid if that sample has the connection's id.
+    /// For each connection index, the position of its sample. It is valid if that sample has the connection's
+    /// client id.
     places: Vec<u16>,
     due: Instant,
 }
@@ -25,7 +26,8 @@ pub(crate) fn totals(counters: &Counters) -> (u64, u64) {
 }
 
 impl Activity {
-    /// Charges a seat with `bytes`, and with what the desk has counted since `before`.
+    /// Charges a connection with `bytes`, and with the commands and errors that `context` has counted since
+    /// `before`.
     #[inline]
     pub fn count(&mut self, context: &SessionContext, conn_id: usize, before: (u64, u64), bytes: usize) {
         let Some(Some(identity)) = context.directory.get(conn_id) else { return };

@@ -1,6 +1,8 @@
-//! The agent that answers clients: takes plans and answers, has them put in order (`order`), and sends.
+//! The agent that sends replies to clients.
 //!
-//! A socket has one outstanding send; what is answered meanwhile leaves with the next.
+//! It receives *plans* from `Take`, which say where each connection's next replies come from, and *answers*,
+//! the results of batches. `order` puts them into each connection's order. A socket has one outstanding send,
+//! and replies that arrive meanwhile go out with the next.
 
 use crate::exchange::Collector;
 use crate::outcome::{Finished, Kind};
@@ -18,7 +20,7 @@ use quorate_runtime::meter::{Metered, Report, latencies};
 /// The agent that orders replies and sends them to clients.
 pub struct Reply {
     plans: Consumer<Planned>,
-    /// From the store, and from the replica.
+    /// The answers from the store, and from the replica.
     answers: [Consumer<Answer>; 2],
     settled: Settled,
     order: Order,
@@ -26,16 +28,17 @@ pub struct Reply {
     slot: u8,
     sends: u64,
     bytes_out: u64,
-    /// The part of them that the statistics of the node lack.
+    /// The sent bytes that are not yet added to the node's statistics.
     unreported_bytes: u64,
-    /// When the replies of this turn were made, a value a batch of writes.
+    /// For each write batch answered in this turn, when its replies were produced.
     made: Vec<Instant>,
-    /// Nanoseconds from there to the end of the turn, in which they went to the kernel.
+    /// Nanoseconds from then to the end of the turn, when the replies were passed to the kernel.
     reply: Histogram<u64>,
 }
 
 impl Reply {
-    /// Publishes what is answered in `settled`. With `verification` only what others confirm is answered.
+    /// Creates the agent, which reports answered batches in `settled`. With `verification`, it sends only
+    /// replies that other replicas confirm.
     pub fn new(
         plans: Consumer<Planned>,
         store_answers: Consumer<Answer>,
@@ -59,12 +62,14 @@ impl Reply {
         }
     }
 
-    /// Connects it to the exchange, which then decides by each batch's group whether to verify the answer.
+    /// Connects the agent to the exchange between front ends and shards. Each batch's group then decides
+    /// whether its answer is verified.
     pub fn collecting(self, collector: Collector) -> Reply {
         Reply { collector, ..self }
     }
 
-    /// Takes what has come over the rings. `Take` runs on this thread, so each answer has had its plans.
+    /// Drains the queues of plans and answers. `Take` runs on this thread, so an answer's plans always arrive
+    /// before it.
     fn hear(&mut self, now: Instant) -> usize {
         let mut planned = 0;
         while let Some(Planned { conn_id, plan }) = self.plans.pop() {
@@ -85,7 +90,7 @@ impl Reply {
         planned + self.collector.work(now, &mut self.answers, deliver)
     }
 
-    /// Sends to a seat, or closes it.
+    /// Sends a connection's pending replies, or closes it.
     fn act(&mut self, conn_id: u32, driver: &mut dyn Driver) {
         let Some(line) = self.order.line(conn_id) else { return };
         if line.is_over() {

@@ -7,7 +7,7 @@ use quorate_core::base::GroupId;
 use quorate_core::wire::hop::Demand;
 use std::ops::Range;
 
-/// A batch that has left its front end's [`Gather`](super::gather::Gather).
+/// A batch that its front end's [`Gather`](super::gather::Gather) has closed for sending.
 #[derive(Debug)]
 pub(crate) struct Outbound {
     pub to: Destination,
@@ -17,9 +17,9 @@ pub(crate) struct Outbound {
 
 #[derive(Debug, Default)]
 pub(crate) struct Contents {
-    /// They cover the batch, in order.
+    /// The runs cover the batch, in order.
     pub runs: Vec<Run>,
-    /// In a batch for the coordinator, one for each command.
+    /// In a batch for the coordinator, one element for each command.
     pub commands: Vec<Routed>,
 }
 
@@ -27,7 +27,8 @@ pub(crate) struct Contents {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Run {
     pub connection: u32,
-    /// Their positions in the batch as the front end made it, which are those of their replies.
+    /// The commands' positions in the batch as the front end made it, which are also the positions of their
+    /// replies.
     pub positions: Range<u32>,
     pub bytes: Range<usize>,
 }
@@ -43,7 +44,7 @@ pub(crate) struct Routed {
 }
 
 impl Contents {
-    /// A command of `connection` is about to be added at this position and offset.
+    /// Notes that a command of `connection` is about to be added at this position and offset.
     #[inline]
     pub fn enter(&mut self, connection: u32, position: u32, offset: usize) {
         if self.runs.last().is_none_or(|last| last.connection != connection) {
@@ -52,7 +53,7 @@ impl Contents {
         }
     }
 
-    /// The batch ends at this position and offset.
+    /// Notes that the batch ends at this position and offset.
     pub fn end_at(&mut self, position: u32, offset: usize) {
         while self.runs.pop_if(|last| position <= last.positions.start).is_some() {}
         if let Some(last) = self.runs.last_mut() {

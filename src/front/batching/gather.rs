@@ -1,11 +1,13 @@
 //! Gathers the commands of all connections for one group into a write batch and a read batch.
 //!
-//! A command is copied once, here. Batches of a road are numbered from 1 without holes; `groups` renumbers them as they leave.
+//! A command is copied once, here. The batches of each kind are numbered from 1 without gaps, and `groups`
+//! renumbers them when they *leave*, which means that they are submitted.
 //!
-//! A batch costs every node writes to its log, messages and wake-ups, however small it is. So while a write batch is on its way, what
-//! comes meanwhile is gathered into the next one ([`Lingering`] says for how long), which leaves when those before are
-//! answered and their clients are back, or when it is full. A single command never waits for an idle group; under load batches are as
-//! large as the time that one takes makes them.
+//! A batch costs every node log writes, messages and wake-ups, however small it is. So while a write batch is
+//! in flight, new commands are gathered into the next one ([`Lingering`] says for how long). That batch
+//! leaves when it is full, or when the earlier ones are answered and their clients have sent their next
+//! commands. A single command never waits for an idle group. Under load, a batch has the commands that arrive
+//! during the latency of one batch.
 
 use bytes::Bytes;
 use quorate_core::base::{Body, Instant, ReadMode, Tuning};
@@ -16,18 +18,18 @@ use std::collections::VecDeque;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// How long write commands are gathered while batches are on their way.
+/// How long write commands are gathered while other batches are in flight.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Lingering {
-    /// So long at most: a quorum that is far away must not make batches rare.
+    /// The longest wait, so that a distant quorum does not make batches rare.
     pub linger: Duration,
-    /// A batch of fewer commands is small,
+    /// A batch with fewer commands than this counts as small.
     pub few: u32,
-    /// and is gathered so long at most.
+    /// The longest wait for a small batch.
     pub linger_few: Duration,
-    /// While so many batches are not answered, the next waits for them, or to be full.
+    /// While this many batches are unanswered, the next waits until one is answered or until it is full.
     pub open_max: usize,
-    /// A batch is full with so many bytes, if nothing else bounds it before.
+    /// A batch is full at this size, unless another limit closes it first.
     pub bytes_max: usize,
 }
 
@@ -40,7 +42,7 @@ impl Lingering {
         open_max: usize::MAX,
         bytes_max: usize::MAX,
     };
-    /// This rule, as the group's batch setting changes it.
+    /// These limits, adjusted by the group's batch setting.
     pub(crate) fn tuned(self, tuning: &Tuning) -> Lingering {
         let setting = &SETTINGS[tuning.batching.load(Relaxed)];
         Lingering {
@@ -51,17 +53,20 @@ impl Lingering {
             bytes_max: self.bytes_max.min(setting.bytes_max),
         }
     }
-    /// For a group as its front is told of it (`front::Facts::replicas`).
+    /// The limits for a group with this value of `Facts::replicas`, which is 0 unless the group's protocol is
+    /// all-to-all.
     pub(crate) fn of(replicas: u64) -> Lingering {
         match replicas {
             0 => Lingering::LEADER,
             replicas => Lingering::all_to_all(replicas as usize),
         }
     }
-    /// For a group of so many replicas in which each speaks to each other about a batch, and checks signatures: of 20 replicas on one
-    /// machine, 22 ms of processors' time a batch. Without that small ones would be all that they are busy with. The share of each replica
-    /// in a batch rises with their number, so what is few does too: with 256 commands instead of 128 at 16 replicas, half loaded, the p50
-    /// went from 35-39 to 18-25 ms. A native client may have more than `open_max` batches under way; what is beyond would wait in its
+    /// For a group in which every replica sends to every other for each batch, and checks signatures.
+    ///
+    /// With 20 replicas on one machine, a batch costs 22 ms of CPU time, so small batches alone could
+    /// saturate them. Each replica's cost per batch grows with their number, so `few` does too: with 256
+    /// commands instead of 128 at 16 replicas and half load, the p50 latency went from 35-39 to 18-25 ms. A
+    /// native client may have more than `open_max` batches in flight, but further ones would wait in its
     /// queue, where batches cannot be merged.
     pub fn all_to_all(replicas: usize) -> Lingering {
         Lingering {
@@ -69,18 +74,19 @@ impl Lingering {
             few: 16 * replicas as u32,
             linger_few: Duration::from_millis(16),
             open_max: 16,
-            // One batch of all that clients have in flight leaves the disks idle while it is executed, and the cores while it is written.
+            // A single batch with all commands in flight would leave the disks idle while it is executed, and
+            // the cores while it is written.
             bytes_max: 160 << 10,
         }
     }
 }
 
-/// One of the two roads to the store.
+/// The batches of one kind, writes or reads: the one being gathered, and those in flight.
 #[derive(Debug)]
 pub(crate) struct BatchQueue {
     bytes: Vec<u8>,
     count: u32,
-    /// The commands of the batch that left last.
+    /// The number of commands in the batch that left last.
     last_count: u32,
     cost: Cost,
     /// The batch takes no further command.
@@ -91,19 +97,20 @@ pub(crate) struct BatchQueue {
     number: u64,
     /// Size of the last batch: the next will be about as large.
     expected: usize,
-    /// Batches that have left and are not settled: number, bytes, cost.
+    /// The number, bytes and cost of each batch in flight.
     pending: VecDeque<(u64, usize, Cost)>,
     pending_bytes: u64,
     /// The bytes of the batches that were answered since the last one left. Their clients probably send as much again.
     answered_bytes: usize,
-    /// The bytes that the open batch has once those clients are back. What a batch that leaves still lacks counts toward the next.
+    /// The size that the open batch will have once those clients have sent their next commands. If a batch
+    /// leaves below this size, the difference is expected in the next.
     refilled_bytes: usize,
-    /// The most bytes of writes that were in flight lately.
+    /// The recent peak of the bytes of writes in flight.
     load_bytes: usize,
     pending_cost: Cost,
 }
 
-/// Upper bounds of what commands will take.
+/// Upper bounds of the memory that some commands will use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Cost {
     /// Logical bytes that they can add to the store.
@@ -126,16 +133,16 @@ impl std::ops::SubAssign for Cost {
     }
 }
 
-/// A batch is closed when the replies to it may have so many bytes: they are made in one go.
+/// A batch is closed when its replies may have this many bytes, because the store produces them all at once.
 pub(crate) const REPLIES_AIM: u64 = 2 << 20;
 
 /// A smaller batch gains more by sharing its fixed costs than by overlapping with another.
 const LARGE_BYTES: usize = 64 << 10;
-/// A large batch with fewer commands shows long values rather than a heavy load.
+/// A large batch with fewer commands than this indicates long values rather than a heavy load.
 const MANY_COMMANDS: u32 = 64;
 const REFILL_WITHIN: Duration = Duration::from_millis(2);
 
-/// How far a road had come, to go back to.
+/// A saved position in a `BatchQueue`, to which it can be rewound.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Mark {
     number: u64,
@@ -167,7 +174,7 @@ impl BatchQueue {
     pub fn number(&self) -> u64 {
         self.number
     }
-    /// How many commands it has.
+    /// The number of commands in the batch that is being gathered.
     #[inline]
     pub fn count(&self) -> u32 {
         self.count
@@ -189,12 +196,13 @@ impl BatchQueue {
     pub fn len(&self) -> usize {
         self.bytes.len()
     }
-    /// Bytes of the replies to what is gathered, at most.
+    /// An upper bound of the reply bytes of the gathered commands.
     #[inline]
     pub fn reply(&self) -> u64 {
         self.cost.reply
     }
-    /// Whether the batch must leave before a command of so many bytes, with a reply of so many.
+    /// Whether the batch must leave before a command of size `bytes`, with a reply of up to `reply` bytes, is
+    /// added.
     #[inline]
     pub fn is_full(&self, bytes: usize, reply: u64, bytes_max: usize) -> bool {
         0 < self.count
@@ -202,8 +210,9 @@ impl BatchQueue {
                 || bytes_max.min(self.balanced_bytes()) < self.bytes.len() + bytes
                 || REPLIES_AIM < self.cost.reply + reply)
     }
-    /// A little over half of the load. Clients that wait for their replies otherwise gather in one batch, which leaves the disks idle
-    /// while it is executed, and the cores while it is written.
+    /// Limits a batch to a little over half of the bytes in flight. Clients that wait for their replies would
+    /// otherwise gather in one batch, which leaves the disks idle while it is executed, and the cores while
+    /// it is written.
     #[inline]
     fn balanced_bytes(&self) -> usize {
         if self.load_bytes < 2 * LARGE_BYTES { usize::MAX } else { self.load_bytes / 32 * 17 }
@@ -212,11 +221,11 @@ impl BatchQueue {
     pub fn close_batch(&mut self) {
         self.is_closed = true;
     }
-    /// Where the road is now.
+    /// The current position.
     pub fn mark(&self) -> Mark {
         Mark { number: self.number, count: self.count, bytes: self.bytes.len(), reply: self.cost.reply }
     }
-    /// Whether nothing that came after `mark` has left.
+    /// Whether the batch of `mark` is still being gathered.
     pub fn holds(&self, mark: &Mark) -> bool {
         self.number == mark.number
     }
@@ -241,7 +250,7 @@ impl BatchQueue {
         self.expected = bytes.len();
         self.answered_bytes = 0;
         self.refilled_bytes = self.refilled_bytes.saturating_sub(bytes.len());
-        // A body lives on in the log's tail: what it does not fill is given back when it is much.
+        // The body stays in the log cache, so release its spare capacity if that is large.
         if bytes.len() + bytes.len() / 2 + 4096 < bytes.capacity() {
             bytes.shrink_to_fit();
         }
@@ -254,7 +263,8 @@ impl BatchQueue {
         self.last_count = self.count;
         self.count = 0;
         self.is_closed = false;
-        // A leader refuses a whole batch by its growth. Without one, the store decides for each command.
+        // A leader may refuse a whole batch because of its growth. With a growth of 0, the store decides for
+        // each command.
         let growth = if std::mem::take(&mut self.must_run) { 0 } else { cost.growth };
         Some((number, Bytes::from(bytes), growth))
     }
@@ -273,7 +283,7 @@ impl BatchQueue {
 }
 
 impl Mark {
-    /// How many commands the batch had.
+    /// The number of commands that the batch had at the mark.
     pub fn count(&self) -> u32 {
         self.count
     }
@@ -282,21 +292,22 @@ impl Mark {
 /// The write batch and the read batch that are being filled.
 #[derive(Debug)]
 pub(crate) struct Gather {
-    /// Moves with the members.
+    /// Updated when the group's membership changes.
     pub lingering: Lingering,
     pub writes: BatchQueue,
     pub reads: BatchQueue,
     /// The mode of the gathered reads.
     pub read_mode: ReadMode,
-    /// Whether they are searches. Those get batches of their own, which other reads can overtake.
+    /// Whether the gathered reads are searches. Searches get batches of their own, which other reads can
+    /// overtake.
     pub has_searches: bool,
-    /// The connection of the last of them, if the group keeps connections apart.
+    /// The connection of the last gathered read, if each connection gets its own read batches.
     pub reader: u32,
-    /// When the gathered writes were first found waiting; none while there are none.
+    /// When the gathered writes were first found waiting. `None` while there are none.
     lingering_since: Option<Instant>,
     /// Until when an idle group waits for the clients of the last batch: a fraction of its latency, in case they do not return.
     clients_back_by: Instant,
-    /// Whether its batches run one after another, so that one large batch is much cheaper than two.
+    /// Whether the group's batches run one after another, so that one large batch is much cheaper than two.
     pub is_serial: bool,
 }
 
@@ -343,7 +354,8 @@ impl Gather {
         self.clients_back_by = now.after(REFILL_WITHIN.min(now.since(left) / 2));
         self.writes.settle(number)
     }
-    /// Whether only the first clients of the last batch are back. Sending their commands would cost a small batch of its own.
+    /// Whether only some clients of the last batch have sent their next commands. Sending these now would
+    /// cost a small batch of its own.
     fn is_refilling(&self) -> bool {
         let BatchQueue { refilled_bytes, answered_bytes, bytes, count, last_count, .. } = &self.writes;
         let had_many = MANY_COMMANDS <= *last_count && 1 < *count;
@@ -356,14 +368,16 @@ impl Gather {
             && had_many
             && !self.lingering.linger.is_zero()
     }
-    /// Whether the clients of the last large batch are back, so that waiting would only leave the group with a single batch to work on.
+    /// Whether the clients of the last large batch have sent their next commands, so that waiting longer
+    /// would only leave the group with a single batch to work on.
     fn is_refilled(&self) -> bool {
         let BatchQueue { pending, refilled_bytes, bytes, .. } = &self.writes;
         pending.len() < self.lingering.open_max.min(2)
             && LARGE_BYTES.max(*refilled_bytes) <= bytes.len()
             && self.lingering.few <= self.writes.count
     }
-    /// When gathered writes leave although others are on their way. None while there are none, or too many on their way.
+    /// When the gathered writes leave even if other batches are in flight. `None` if there are none, or if
+    /// too many batches are in flight.
     pub fn due(&self) -> Option<Instant> {
         if self.writes.pending.is_empty() && self.is_refilling() {
             return Some(self.clients_back_by);
@@ -375,7 +389,7 @@ impl Gather {
             // The group is busy, so a small batch would only add its fixed costs. All-to-all groups have `few` for that.
             4 * linger
         } else if LARGE_BYTES <= *answered_bytes {
-            // Many clients need longer to come back.
+            // Many clients need longer to send their next commands.
             2 * linger
         } else {
             linger
@@ -407,24 +421,24 @@ impl Gather {
         let gathered = (self.writes.bytes.len() + self.reads.bytes.len()) as u64;
         gathered + self.writes.pending_bytes + self.reads.pending_bytes
     }
-    /// Growth that the store's memory number may not yet show.
+    /// The growth of the store that its published memory use may not yet include.
     #[inline]
     pub fn pending_growth(&self) -> u64 {
         self.writes.cost.growth + self.writes.pending_cost.growth
     }
-    /// Bytes of the replies to everything that is gathered, or has left and is not answered, at most.
+    /// An upper bound of the reply bytes of all commands that are gathered or in flight.
     #[inline]
     pub fn pending_reply(&self) -> u64 {
         let of = |queue: &BatchQueue| queue.cost.reply + queue.pending_cost.reply;
         of(&self.writes) + of(&self.reads)
     }
-    /// Whether everything that left is answered.
+    /// Whether no batch is in flight.
     pub fn is_settled(&self) -> bool {
         self.writes.pending.is_empty() && self.reads.pending.is_empty()
     }
 }
 
-/// The rule for write batches, for a simulation that has only the sizes of commands.
+/// The batching policy for writes, for a simulation that has only the sizes of commands.
 pub struct Batcher {
     gather: Gather,
     /// The rule before adaptation changes it.
@@ -549,7 +563,7 @@ mod tests {
         assert!(matches!(sizes[19][..], [a, b] if a + b == 250 && a.abs_diff(b) < 20), "{sizes:?}");
     }
 
-    /// Adds so many commands of 1,000 bytes, and returns whether the batch leaves.
+    /// Adds this many commands of 1,000 bytes, and returns whether the batch leaves.
     fn leaves_with(gather: &mut Gather, commands: usize, now: Instant) -> bool {
         for _ in 0..commands {
             gather.writes.add(Op::Incr, 0, cost(0, 0), std::iter::once(&[0; 988][..]));
@@ -624,7 +638,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_few_follows_how_many_replicas_there_are() {
+    fn the_threshold_for_a_small_batch_grows_with_the_number_of_replicas() {
         assert_eq!([0, 4].map(Lingering::of), [Lingering::LEADER, Lingering::all_to_all(4)]);
         let mut gather = Gather::new(Lingering::of(4));
         let now = Instant(1);
@@ -641,7 +655,7 @@ mod tests {
     }
 
     #[test]
-    fn where_batches_are_dear_few_commands_wait_longer_and_no_more_leave_than_may_be_open() {
+    fn in_an_all_to_all_group_small_batches_wait_longer_and_batches_in_flight_are_limited() {
         let lingering = Lingering::all_to_all(4);
         let Lingering { linger, few, linger_few, open_max, .. } = lingering;
         let mut gather = Gather::new(lingering);

@@ -1,7 +1,7 @@
-//! [`Sequence`]: a connection's unanswered commands by group, which decide whether its next command may go on.
+//! [`Sequence`]: a connection's unanswered commands by group, which decide whether its next command may proceed.
 //!
-//! Commands are named by the connection's `planned` count after them, so one is answered once `Flow::answered` reaches its name. The
-//! comment of `front` states the rules.
+//! A command is identified by the connection's `planned` count just after it, so it is answered once
+//! `Flow::answered` reaches that number. The crate's documentation states the ordering rules.
 
 use super::destination::{Coordination, Destination};
 use super::gather::Mark;
@@ -10,13 +10,14 @@ use quorate_core::base::{GROUP_ONE, SortedMap};
 /// The newest commands of a connection in one group.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Newest {
-    /// The newest that went into the log.
+    /// The newest command that went into the log.
     pub write: u64,
-    /// The newest that took a read index.
+    /// The newest command that took a read index.
     pub read: u64,
-    /// Its batch, and whether it is a search.
+    /// The batch of that read, and whether it is a search.
     pub read_batch: (u64, bool),
-    /// The state of the read batch before the first read of the burst that sent `read`. `None` if an earlier read was still unanswered.
+    /// The position of the read batch before the first of the consecutive reads that end with `read`. `None`
+    /// if an earlier read was still unanswered.
     pub mark: Option<Mark>,
 }
 

@@ -1,6 +1,7 @@
 //! Runs the commands of a batch, of any number of clients, as one transaction of two rounds.
 //!
-//! If some commands must wait for a partition or for a late transaction, their connections go on in a transaction of their own.
+//! A group's *share* is the commands that it runs and their locks. If some commands must wait for a partition
+//! or for a timed-out transaction, their connections continue in a separate transaction.
 
 use super::locking::{Commands, Obstacle, Request, Share, Tries};
 use super::runtime::Answer;
@@ -25,7 +26,7 @@ use std::task::Poll;
 struct Item<'a> {
     bytes: &'a [u8],
     has_scope: bool,
-    /// That of its first reply.
+    /// The position of the command's first reply.
     position: u32,
     connection: u32,
     /// The group and the lock of its only key, if the front end has found them.
@@ -46,12 +47,12 @@ enum Plan<'a> {
     Denied(Vec<u8>),
 }
 
-/// Commands that run as one transaction. It has all commands of each of its connections.
+/// Commands that run as one transaction. A connection's commands are never divided between two of these.
 struct Batch<'a> {
     class: &'a Class,
     commands: Vec<(Item<'a>, Plan<'a>)>,
     request: Request<'static>,
-    /// Whether it has all commands that the front end has sent together, and has delivered no reply.
+    /// Whether this has all commands of the front end's batch, and no reply has been delivered yet.
     is_whole: bool,
 }
 
@@ -129,7 +130,7 @@ fn plan<'a>(class: &'a Class, request: &mut Request<'_>, item: &Item<'a>) -> Pla
     Plan::Atomic(Box::new((command.op, atomic)), pieces)
 }
 
-/// Appends a reply, after that to its `SCOPE`.
+/// Appends a reply, preceded by the `OK` of its `SCOPE` if it has one.
 pub(super) fn push_reply((bytes, ends): (&mut Vec<u8>, &mut Vec<u32>), has_scope: bool, reply: &[u8]) {
     for reply in &[OK, reply][usize::from(!has_scope)..] {
         bytes.extend_from_slice(reply);
@@ -214,7 +215,7 @@ impl<'a> Batch<'a> {
         (Outcome::Replies(bytes.into(), ends), unknown)
     }
 
-    /// The replies to some connections.
+    /// The replies to the connections that `is_wanted` accepts.
     fn parts(&self, replies: &Outcome, is_wanted: impl Fn(u32) -> bool) -> Outcome {
         let is_run = |(a, _): &(Item<'_>, _), (b, _): &(Item<'_>, _)| {
             a.connection == b.connection && a.positions().end == b.position
@@ -234,7 +235,7 @@ impl<'a> Batch<'a> {
         }
     }
 
-    /// Runs it with its locks, and returns its outcome unless it must try again.
+    /// Commits the batch once it has its locks. Returns its outcome, or `None` if it must try again.
     async fn commit(&self, job: &Job, transaction: super::transaction::Transaction<'_>) -> Option<Outcome> {
         let mut answered = SortedSet::new();
         let mut progress = |answers: &[Answer]| {
@@ -282,7 +283,7 @@ impl<'a> Batch<'a> {
     }
 }
 
-/// Delivers the outcome of each as soon as it ends.
+/// Runs both tasks, and delivers the outcome of each as soon as it ends.
 async fn run_both(tasks: [Task<'_, Outcome>; 2], job: &Job) {
     let mut tasks = Vec::from(tasks);
     poll_fn(|context| {

@@ -14,7 +14,7 @@ fn is_error(reply: &[u8]) -> bool {
     reply.starts_with(b"-")
 }
 
-/// A command that replies in the version of another.
+/// Encodes a command with the same connection flags, such as the RESP version, as `command`.
 fn like(command: &Command<'_>, op: Op, args: &[&[u8]]) -> Vec<u8> {
     frame(op as u8, command.flags & FLAGS_CONNECTION, args)
 }
@@ -35,7 +35,7 @@ fn ends(op: Op, options: &[&[u8]]) -> Option<(bool, bool)> {
 }
 
 impl Program<'_> {
-    /// Runs any command but a script. `verb` makes the reply.
+    /// Runs any command but a script. `verb` is used for the step that produces the reply.
     pub async fn command(&mut self, command: &Command<'_>, verb: Verb) -> Option<Vec<u8>> {
         use Op::*;
         let (args, whole) = (Vec::from_iter(command.args()), steps_of(command));
@@ -78,7 +78,7 @@ impl Program<'_> {
         Some(if is_error(&reply) { reply } else { Vec::from(if reply == OK { ONE } else { ZERO }) })
     }
 
-    /// The pop from only the first key that exists.
+    /// Rewrites a multi-key pop to pop from only the first key that exists.
     async fn choose_key(&mut self, command: &Command<'_>, args: &[&[u8]]) -> Option<Vec<u8>> {
         let keys = Vec::from_iter(command.keys());
         let probes = Vec::from_iter(keys.iter().flat_map(|key| encode(Op::Exists, &[key])));
@@ -92,7 +92,8 @@ impl Program<'_> {
         Some(like(command, command.op, &[head, &[key], &args[head.len() + keys.len()..]].concat()))
     }
 
-    /// The read of only the first stream that has no such group or a wrong id, which fails as the whole command must.
+    /// If a stream lacks the consumer group or has an invalid id, returns a read of only the first such
+    /// stream. That read fails with the error that the whole command must return.
     async fn check_streams(&mut self, command: &Command<'_>) -> Option<Option<Vec<u8>>> {
         let (streams, mut probes) = (each_stream(command).unwrap_or_default(), Vec::new());
         let group = quorate_resp::waiting::stream_option("GROUP", command.args()).unwrap_or_default();

@@ -1,7 +1,9 @@
 //! Reads all partitions of a class without seeing half of a transaction.
 //!
-//! The first attempt takes no locks, and the [balances](quorate_resp::coordination::balance) in the replies tell whether it has met a
-//! commit. If so, the next runs under a barrier, which waits in the queues for locks like a transaction and so cannot starve.
+//! Each commit adds amounts that sum to zero to the [balances](quorate_resp::coordination::balance) of its
+//! groups. The first attempt takes no locks, and the balances in the replies tell whether it has overlapped a
+//! commit. If so, the next attempt runs under a *barrier*, a lock that excludes only transactions. A barrier
+//! waits in the lock queues like a transaction, and so cannot starve.
 
 use super::Job;
 use super::locking::{Request, Tries};
@@ -67,7 +69,8 @@ impl<'j> Attempts<'j> {
         let mut tries = self.tries.unwrap_or_else(|| Tries::new(self.job));
         if let Some(barrier) = self.barrier.take() {
             match (release(barrier).await, self.sum().filter(|_| !self.has_changed)) {
-                // No transaction was under way, so a forced recovery has lost a part of one.
+                // The sum is off although no transaction was in progress, so a forced recovery has lost a
+                // part of one.
                 (true, Some(sum)) => self
                     .job
                     .runtime

@@ -17,7 +17,8 @@ use quorate_resp::read;
 use std::time::Duration;
 
 const TIMEOUT_MAX: Duration = Duration::from_secs(4);
-/// A barrier that is taken over fails its backup, and its replica may first have to catch up.
+/// The longer timeout of a barrier. If a barrier is taken over, its backup fails, and its replica may first
+/// have to catch up.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(2);
 const LOCK_WITHIN: Duration = Duration::from_secs(10);
 const CONTENDED: &str =
@@ -39,7 +40,7 @@ pub(super) struct Request<'a> {
 }
 
 impl Request<'_> {
-    /// Keeps all transactions away from a class.
+    /// A request that excludes all other transactions from a class.
     pub fn barrier(class: &Class) -> Request<'static> {
         let whole = |group| (group, Share { locks: vec![WHOLE], ..Share::default() });
         Request { shares: class.groups().map(whole).collect(), program: &[], is_barrier: true }
@@ -55,14 +56,14 @@ impl Request<'_> {
 pub(super) struct Obstacle {
     pub group: GroupId,
     pub commands: Commands,
-    /// Their reply. Without one they may try again later.
+    /// The error reply of those commands. Without one they may try again later.
     pub error: Option<Bytes>,
 }
 
 pub(super) enum Commands {
     All,
     At(usize),
-    /// Those that need one of these locks.
+    /// The commands that need one of these locks.
     With(Locks),
 }
 
@@ -71,7 +72,7 @@ pub(super) enum Commands {
 pub(super) struct Tries<'j> {
     pub job: &'j Job,
     begun: Instant,
-    /// It stays, so that commands which try again come before newer ones.
+    /// It is kept across tries, so that commands which try again come before newer ones.
     priority: u64,
     /// How often a group has been too slow, or another node has taken the transaction over.
     timeouts: u32,
@@ -91,12 +92,13 @@ impl<'j> Tries<'j> {
         LOCK_WITHIN <= self.waited()
     }
 
-    /// Makes others wait longer before they take the next try over.
+    /// Makes other nodes wait longer before they take over the next try.
     pub fn count_timeout(&mut self) {
         self.timeouts += 1;
     }
 
-    /// Gets the locks. Otherwise it has none, and no command has had an effect. Without an obstacle, all may try again.
+    /// Acquires the locks. On an error it holds none, and no command has had an effect. If the error lists no
+    /// obstacle, all commands may try again.
     pub async fn lock(&mut self, request: &Request<'_>) -> Result<Transaction<'j>, Vec<Obstacle>> {
         let (runtime, groups) = (&*self.job.runtime, Vec::from_iter(request.shares.keys().copied()));
         let all = |group: &GroupId, error: Option<&'static str>| Obstacle {
@@ -139,7 +141,7 @@ impl<'j> Tries<'j> {
         self.job.delay();
         runtime.sleep(Duration::from_millis(1) + pause_after(self.waited())).await;
         let sent = runtime.now();
-        // It changes nothing, but needs a quorum.
+        // Probe the silent groups with a message that changes nothing, but needs a quorum.
         let answers = runtime.ask(to_all(&silent, Message::new(Verb::Forget, Id::default()))).await;
         if !answers.is_empty() && answers.iter().all(Result::is_ok) && runtime.round_time().is_zero() {
             runtime.state().round_time = runtime.now().since(sent);
@@ -194,8 +196,9 @@ impl<'j> Tries<'j> {
             && !self.is_over()
     }
 
-    /// Returns the last answers. While it waits in one group, it makes a new attempt only where an older transaction wants its locks,
-    /// and in all groups before they would think it dead.
+    /// Waits in the groups' lock queues, and returns the last answers. Meanwhile it makes a new attempt in
+    /// each group where an older transaction wants its locks. It also renews the attempt in all groups before
+    /// they would time it out.
     async fn wait_in_queues(
         &self,
         transaction: &Transaction<'_>,
@@ -229,7 +232,8 @@ impl<'j> Tries<'j> {
         answers
     }
 
-    /// Returns the positions of the groups that are worth a poll. A local replica reports its news, and the others are polled regularly.
+    /// Waits, and returns the positions of the groups that are worth polling. A local replica notifies the
+    /// coordinator of changes, and the other groups are polled regularly.
     async fn await_news(
         &self,
         transaction: &Transaction<'_>,
@@ -253,7 +257,7 @@ impl<'j> Tries<'j> {
     }
 }
 
-/// Asks for locks, and notes what the answers show of the groups' time and speed.
+/// Asks for locks, and records the log time that the groups report and how long the round took.
 async fn timed(runtime: &Runtime, round: Round, limit: Duration) -> Vec<Answer> {
     let sent = runtime.now();
     let answers = runtime.ask_within(round, Some(limit)).await;
@@ -284,7 +288,7 @@ fn obstacles(group: GroupId, answer: &Answer) -> Vec<Obstacle> {
         }
     };
     let (mut rest, mut found) = (&items[..], Vec::new());
-    // Only a frozen group leaves out the log's time.
+    // Only a group that a resize has frozen omits the log's time.
     let cause = if integer(&mut rest).is_some() { STUCK } else { FROZEN };
     match status {
         Status::Refused => {

@@ -35,17 +35,17 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::sync::mpsc::Receiver;
 use std::task::{Context, Poll, Waker};
 
-/// The single commands of one class that run at a time. The front end limits those that wait.
+/// How many `Coordination::Single` commands of one class run at a time. The front end limits those that wait.
 const RUNNING_MAX: usize = 16;
 
 type Task<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// A class, by its first group, and how to run a batch over its partitions.
 type Target = (GroupId, Coordination);
 
-/// One batch, as the future that runs it sees it.
+/// The context of the future that runs one batch.
 struct Job {
     runtime: Arc<Runtime>,
-    /// The front end's number for it; `None` for a call from another thread.
+    /// The front end's number for the batch; `None` for a call from another thread.
     number: Option<u64>,
     is_delayed: AtomicBool,
 }
@@ -56,7 +56,8 @@ impl Job {
         self.runtime.state().outcomes.extend(self.number.map(|number| (number, parts)));
     }
 
-    /// It waits for a partition or a late transaction, so later batches must not wait for it.
+    /// Reports that the batch waits for a partition or a timed-out transaction, so that later batches do not
+    /// wait for it.
     fn delay(&self) {
         if !self.is_delayed.swap(true, Relaxed) {
             self.deliver(Outcome::DELAYED);
@@ -105,7 +106,8 @@ impl Coordinator {
         Coordinator { runtime, calls, entries: Vec::new(), chores, deadline: None }
     }
 
-    /// Gives it the name that its transactions begin with. `incarnation` differs for each start of a node.
+    /// Sets the name with which this coordinator's transaction ids begin. `incarnation` differs for each
+    /// start of a node.
     pub fn identify(&self, node: NodeId, front_end: u8, incarnation: u64) {
         let name = &mut self.runtime.state().name;
         name.copy_from_slice(&[&[node.0, front_end][..], &incarnation.to_be_bytes()].concat());

@@ -18,11 +18,11 @@ use std::task::{Context, Poll, Waker};
 /// What has become of a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Settlement {
-    /// It has run in all its groups.
+    /// The transaction has run in all its groups.
     Finished,
-    /// It has run in none.
+    /// The transaction has run in no group.
     Undone,
-    /// A group lacks its part.
+    /// Some group lacks its part of the transaction.
     Partial,
 }
 

@@ -1,10 +1,12 @@
-//! Runs a command whose work in one partition depends on what it finds in another, as numbered steps under its locks.
+//! Runs a command whose work in one partition depends on what it finds in another, as a *program*: numbered
+//! steps under the command's locks.
 //!
-//! The steps follow from the command and from the replies to earlier steps, and groups record those. So any node can run the program
-//! again from the start, and finishes it. Changing which steps a command makes needs a new feature level.
+//! The steps follow from the command and from the replies to earlier steps, and groups record those replies.
+//! So any node can run the program again from the start, and finish it. Changing which steps a command makes
+//! needs a new feature level.
 //!
-//! From feature level 6 on, the steps of a write are *tentative*: the groups keep their writes for the commit. If a limit stops a step, all
-//! groups drop those writes first.
+//! From feature level 6 on, the steps of a write are *tentative*: the groups keep their writes for the
+//! commit. If a limit stops a step, all groups drop those writes first.
 
 use super::split::{self, Atomic, OK, is_dependent, reach};
 use super::transaction::{Transaction, items};
@@ -21,7 +23,7 @@ use quorate_resp::coordination::{
 use quorate_resp::transaction::{FLAG_SHARE, stopped};
 use quorate_resp::{Op, read};
 
-/// How often a script may change partitions, and the bytes of all its steps.
+/// How often a script may change partitions. `SCRIPT_BYTES_MAX` limits the bytes of all its steps.
 const SCRIPT_MOVES_MAX: usize = 1024;
 const SCRIPT_BYTES_MAX: usize = 256 * MIB;
 
@@ -45,7 +47,8 @@ pub(super) fn encode(batch: &[u8], is_tentative: bool) -> Vec<u8> {
     program
 }
 
-/// The reply to the command that `encode` has written. Here and below, `None` means that a step has got no reply, which ends the program.
+/// Runs the program that `encode` has written, and returns the command's reply. Here and below, `None` means
+/// that a step has got no reply, which ends the program.
 pub(super) async fn run(transaction: &Transaction<'_>, class: &Class, batch: &[u8]) -> Option<Vec<u8>> {
     let item = Scoped::all(batch).next()?;
     let (is_named, command) = (item.frame.opcode == Op::Once as u8, unnamed(item.frame.command()?));
@@ -150,7 +153,7 @@ impl Program<'_> {
         Some(atomic.merge(&Vec::from_iter(replies.iter().map(|reply| &reply[..]))))
     }
 
-    /// The replies of a named command are recorded in RESP3.
+    /// Runs the steps in order. The replies of a named command (one wrapped in `ONCE`) are recorded in RESP3.
     async fn run_steps(&mut self, steps: &[u8], is_named: bool) -> Option<Vec<Vec<u8>>> {
         let (mut replies, mut waiting) = (Vec::new(), Vec::new());
         for step in Frames::new(steps) {
@@ -171,7 +174,7 @@ impl Program<'_> {
         Some(replies)
     }
 
-    /// Takes a script to the partition of each call in turn.
+    /// Runs a script, restarting it in the partition of each of its calls in turn.
     async fn script(&mut self, command: &Command<'_>) -> Option<Vec<u8>> {
         let (mut group, body) =
             (reach(self.class, command)?.0, [self.scope, &split::steps_of(command)].concat());

@@ -1,4 +1,7 @@
-//! Finishes the transactions whose coordinators have fallen silent, and removes what committed ones have left.
+//! Finishes the transactions whose coordinators have fallen silent, and removes the records of committed
+//! transactions.
+//!
+//! A *part* is one group's share of a transaction.
 
 use super::program;
 use super::runtime::{Runtime, answer_of, integer, to_all};
@@ -12,13 +15,13 @@ use std::time::Duration;
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const FORGET_EVERY: Duration = Duration::from_millis(50);
-/// The recoveries that run at a time. Each is repeated only after the part's patience.
+/// The maximum number of recoveries that run at a time. Each is repeated only after the part's timeout.
 const RECOVERIES_MAX: usize = 32;
 
 /// A part in a local replica.
 struct Listed<'a> {
     id: Id,
-    /// Negative once it has committed.
+    /// A number that changes when the part makes progress. It is negative once the part has committed.
     progress: i64,
     timeout: Duration,
     groups: &'a [u8],
@@ -41,7 +44,7 @@ struct Seen {
     is_tried: bool,
 }
 
-/// Looks at the local replicas while they have open parts.
+/// Polls the local replicas while they have open parts, and recovers the parts that have timed out.
 pub(super) async fn watch(runtime: Arc<Runtime>) {
     let (front_ends, mut seen) =
         (runtime.routes().front_ends.clone(), SortedMap::<(Id, GroupId), Seen>::new());
@@ -69,8 +72,8 @@ pub(super) async fn watch(runtime: Arc<Runtime>) {
                 if runtime.state().owned.contains(&id) || running.iter().any(|(other, _)| *other == id) {
                     part.since = now;
                 } else if timeout <= now.since(part.since) && running.len() < RECOVERIES_MAX {
-                    // Every replica sees the same parts, so followers take one at a time. A silent group may be overloaded, so it gets
-                    // one repetition at a time.
+                    // Every replica sees the same parts, so followers recover only one at a time. A silent
+                    // group may be overloaded, so it gets one repeated recovery at a time.
                     let groups = decode_groups(groups);
                     let must_wait = |asked: &GroupId| {
                         (is_follower && *asked == group)
@@ -115,7 +118,8 @@ async fn recover(runtime: Arc<Runtime>, id: Id, groups: Vec<GroupId>, is_old: bo
     }
 }
 
-/// A group must remember a commit until all others have it too.
+/// Sends the `Forget` messages that no other message has carried in time. A group must remember a commit
+/// until all others have it too.
 pub(super) async fn forget_committed(runtime: Arc<Runtime>) {
     loop {
         runtime.until(&|| !runtime.state().forgets.is_empty()).await;

@@ -1,4 +1,4 @@
-//! [`Runtime`]: how transactions reach groups and wait.
+//! [`Runtime`]: lets the futures of transactions send batches to groups, and wait for answers and timers.
 
 use super::Task;
 use crate::outcome::{Outcome, Replies};
@@ -28,7 +28,7 @@ pub(super) type Round = Vec<(GroupId, Bytes)>;
 /// The status and the items of the reply to a message.
 pub(crate) type Answer = Result<(Status, Bytes), Failure>;
 
-/// Names a batch of the coordinator: its round, and its position there.
+/// Identifies a batch of the coordinator by its round and its position in that round.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ticket(u64, usize);
 
@@ -39,7 +39,7 @@ pub(super) struct Runtime {
     state: Mutex<State>,
 }
 
-/// A round whose answers may still be on their way. They are discarded once it is dropped.
+/// A round whose answers may still be in flight. They are discarded once this is dropped.
 pub(super) struct Sent<'l> {
     runtime: &'l Runtime,
     number: u64,
@@ -50,22 +50,23 @@ type Results = Vec<Option<Result<Replies, Failure>>>;
 #[derive(Default)]
 pub(super) struct State {
     pub now: Instant,
-    /// The end of the first sleep.
+    /// The earliest time at which a sleeping future must be polled.
     pub wake_at: Option<Instant>,
     pub name: [u8; COORDINATOR_BYTES],
     numbered: u64,
-    /// The last time that a group has reported. It orders transactions fairly whatever the nodes' clocks say.
+    /// The last log time that a group has reported. It orders transactions fairly, whatever the nodes' clocks
+    /// say.
     pub log_time: u64,
     /// How long the last successful attempt took.
     pub round_time: Duration,
-    /// The transactions that it runs or recovers.
+    /// The transactions that this coordinator runs or recovers.
     pub owned: Vec<Id>,
     /// The groups that have not answered their last message.
     pub silent: Vec<GroupId>,
     /// The `Forget` messages that wait for another message to their group, and since when.
     pub forgets: SortedMap<GroupId, (Instant, Vec<u8>)>,
     pub spawned: Vec<Task<'static, ()>>,
-    /// Its transactions that should poll a group.
+    /// The transactions that should poll a group, because that group has reported a change.
     pub news: Vec<(Id, GroupId)>,
     /// The results of each round, and the number of those that are missing.
     rounds: SortedMap<u64, (Results, usize)>,
@@ -155,7 +156,7 @@ impl Runtime {
         poll_fn(|_| if holds() { Poll::Ready(()) } else { Poll::Pending }).await
     }
 
-    /// Whether `end` has come. If not, the coordinator has work then.
+    /// Whether `end` has come. If not, this schedules a turn of the coordinator for that time.
     pub fn is_past(&self, end: Instant) -> bool {
         let mut state = self.state();
         state.wake_at = state.wake_at.into_iter().chain(Some(end).filter(|end| state.now < *end)).min();
@@ -183,7 +184,7 @@ impl Runtime {
         Sent { runtime: self, number }
     }
 
-    /// Sends writes whose loss recovery makes up for.
+    /// Sends writes without waiting for their answers. Recovery makes up for any that are lost.
     pub fn post(&self, round: Round) {
         self.send(round, None);
     }
@@ -235,7 +236,8 @@ impl Runtime {
         }
     }
 
-    /// Stages the messages that do not fit a batch. After an error, none of the messages has been sent.
+    /// Uploads in chunks the messages that do not fit a batch, and replaces them with references. After an
+    /// error, none of the messages has been sent.
     pub async fn shorten(&self, mut round: Round) -> Result<Round, Failure> {
         for (group, message) in round.iter_mut().filter(|(_, message)| BATCH_BYTES_MAX < message.len()) {
             let staged = self.upload(*group, message).await;
@@ -245,7 +247,7 @@ impl Runtime {
         Ok(round)
     }
 
-    /// Stages a message, and returns the one that stands for it.
+    /// Uploads a message in chunks, and returns a short message that refers to it.
     async fn upload(&self, group: GroupId, message: &[u8]) -> Result<Bytes, Failure> {
         let (id, mut upload, mut number) = (self.new_id(), UploadId::default(), 0);
         upload[..id.len()].copy_from_slice(&id);

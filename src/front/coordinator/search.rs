@@ -1,4 +1,5 @@
-//! Carries the rounds of a command on an index that spans partitions. Outside a transaction, `listing` keeps its reads consistent.
+//! Runs the rounds of a search command on an index that spans partitions. Outside a transaction, `listing`
+//! keeps its reads consistent.
 
 use super::Job;
 use super::listing::Attempts;
@@ -17,7 +18,8 @@ use quorate_resp::coordination::{Scoped, Verb, frame, is_transactional};
 use quorate_resp::read;
 use std::time::Duration;
 
-/// Many searches over many partitions can fill the node's queues for a moment.
+/// How long overloaded requests are retried. Many searches over many partitions can fill the node's queues
+/// for a moment.
 const OVERLOAD_MAX: Duration = Duration::from_secs(5);
 
 type Results = Vec<Result<Bytes, Failure>>;
@@ -29,7 +31,8 @@ struct Direct<'a> {
     attempts: Option<Attempts<'a>>,
 }
 
-/// The program is taken away when a step fails, because no further one may follow.
+/// Runs the rounds as steps of a transaction's program. It becomes `None` when a step fails, because no
+/// further step may follow.
 struct Steps<'a, 'p>(Option<&'a mut Program<'p>>);
 
 impl Partitions for Direct<'_> {

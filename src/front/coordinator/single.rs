@@ -38,7 +38,8 @@ pub(super) async fn run(job: &Job, class: &Class, batch: &[u8]) -> Outcome {
             failed => return failed,
         }
     };
-    // A blocked client tries again after a failure, and a watch must know of one.
+    // Report these as failures of the batch: a blocked client tries again after a failure, and a `WATCH` must
+    // learn of one.
     let failures =
         [Failure::Indeterminate, Failure::NoLeader, Failure::Overloaded, Failure::Behind, Failure::Draining];
     if let Some(why) = failures.into_iter().find(|why| failure_text(*why).as_bytes() == reply) {
@@ -73,12 +74,14 @@ async fn run_program(job: &Job, class: &Class, (program, command): (&[u8], &Comm
     }
 }
 
-/// Runs a read in every partition while no transaction is partly applied. It fails with `Indeterminate` if the reads may have run without that.
+/// Runs a read in every partition while no transaction is partly applied. Fails with `Indeterminate` if the
+/// reads may have run without that guarantee.
 pub(super) async fn barrier(job: &Job, class: &Class, read: Bytes) -> Outcome {
     let Ok(barrier) = Tries::new(job).lock_whole(&Request::barrier(class)).await else {
         return Outcome::Failed(Failure::NoLeader);
     };
-    // No node has every partition of a spread class, so its other members must see the read too.
+    // If a class is spread so that no node has every partition, the read goes through the log, so that the
+    // other members see it too.
     let mode = (!job.runtime.routes().router.catalog().is_spread(class)).then_some(ReadMode::Linearizable);
     let reads = job.runtime.call(class.groups().map(|group| (group, read.clone())).collect(), mode).await;
     match listing::release(barrier).await && reads.iter().all(Result::is_ok) {
@@ -87,7 +90,8 @@ pub(super) async fn barrier(job: &Job, class: &Class, read: Bytes) -> Outcome {
     }
 }
 
-/// Asks for a blocked client whether an attempt is worth it. That needs no locks.
+/// Asks the partitions, on behalf of a blocked client, whether another attempt could succeed. That needs no
+/// locks.
 async fn peek(runtime: &Runtime, class: &Class, command: &Command<'_>) -> Result<Vec<u8>, Failure> {
     let (args, mut batches) = (Vec::from_iter(command.args()), SortedMap::<GroupId, Vec<u8>>::new());
     let [question, subject, keys @ ..] = &args[..] else { return Err(Failure::NoGroup) };

@@ -44,7 +44,9 @@ pub(super) fn is_dependent(class: &Class, step: &Frame<'_>) -> bool {
     })
 }
 
-/// Whether a transaction runs as a program. A script's keys and work can differ from run to run, so no rehearsal can vouch for it.
+/// Whether a transaction must run as a program of numbered steps. That includes a script in a transaction
+/// across partitions: its keys and work can differ from run to run, so a trial run cannot show that it will
+/// fit the limits.
 pub(crate) fn needs_program(class: &Class, steps: &[u8]) -> bool {
     let commands = || Frames::new(steps).filter_map(|step| step.command());
     let spans = || {
@@ -100,7 +102,7 @@ pub(super) fn refusal(op: Op, error: &[u8]) -> Vec<u8> {
     }
 }
 
-/// The reply to a command from those to its `steps_of`.
+/// Builds the reply to a command from the replies to its `steps_of`.
 pub(super) fn reply_of(op: Op, steps: &[Vec<u8>]) -> Vec<u8> {
     let mut reply = Vec::new();
     if op == Op::Exec {
@@ -112,10 +114,10 @@ pub(super) fn reply_of(op: Op, steps: &[Vec<u8>]) -> Vec<u8> {
 
 /// How the replies to the pieces of a step become one. An error among them always wins.
 enum Merge {
-    /// `OK` if all are, and else the first that is not.
+    /// `OK` if all pieces are `OK`, and else the first other reply.
     Agree,
     Sum,
-    /// For each element, the piece that has it.
+    /// For each element of the reply, the piece that has it.
     Elements(Vec<usize>),
     Streams,
 }
@@ -129,12 +131,13 @@ pub(super) struct Atomic<'a> {
     tickets: Vec<(GroupId, &'a [u8])>,
     /// For each step, the groups of its pieces.
     merges: Vec<(Merge, Vec<GroupId>)>,
-    /// Whether no group may stop its share alone.
+    /// Whether the steps write and span several groups, so that no group may stop its share alone.
     pub is_shared: bool,
 }
 
 impl<'a> Atomic<'a> {
-    /// A step that cannot be split goes whole to each of its groups, which is good only for locks and checks.
+    /// Divides the steps among their groups. A step that cannot be split goes whole to each of its groups,
+    /// which is only useful for locks and checks.
     pub fn new(class: &'a Class, steps: &[u8], home: Option<GroupId>) -> Atomic<'a> {
         let lowest = || Frames::new(steps).filter_map(|step| Some(reach(class, &step.command()?)?.0)).min();
         let home = home.or_else(lowest).unwrap_or(class.first_group);

@@ -1,8 +1,9 @@
-//! [`Transaction`]: runs the steps and the commit of a transaction that has its locks, and finds out what became of another node's.
+//! [`Transaction`]: runs the steps and the commit of a transaction that has its locks, and determines the outcome of another node's transaction.
 //!
-//! An enqueued transaction is committed once any group has begun to run it. Until then its coordinator may abort it, so a partition that
-//! fails meanwhile leaves no lock behind in the others. A transaction of feature level 4 is committed once all groups have granted the
-//! same attempt.
+//! An *enqueued* transaction, one that got its locks from the queues of feature level 5, is committed once
+//! any group has begun to run it. Until then its coordinator may abort it, so a partition that fails
+//! meanwhile leaves no lock behind in the others. A transaction of feature level 4 is committed once all
+//! groups have granted the same attempt.
 
 use super::runtime::{Answer, Round, Runtime, answer_of, integer, pause_after, to_all};
 use bytes::Bytes;
@@ -15,12 +16,13 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// Others take a transaction over after this long without progress, plus a few rounds. It is about an election timeout.
+/// Other nodes take a transaction over after this long without progress, plus a few rounds. It is about an
+/// election timeout.
 pub(super) const TAKEOVER_TIMEOUT: Duration = Duration::from_millis(200);
 /// A message that must get through is repeated for this long. Then recovery takes over.
 const REPEAT_FOR: Duration = Duration::from_secs(5);
 
-/// Is shown the answers so far when some are late.
+/// A callback that receives the answers so far when some are late.
 pub(super) type Progress<'a> = &'a mut (dyn FnMut(&[Answer]) + Send);
 
 /// A transaction that this node runs or recovers.
@@ -29,14 +31,14 @@ pub(super) struct Transaction<'l> {
     pub id: Id,
     pub groups: Vec<GroupId>,
     is_committed: AtomicBool,
-    /// A message that would commit it has an unknown outcome.
+    /// A message that would commit the transaction has an unknown outcome.
     may_be_committed: AtomicBool,
 }
 
 pub(super) enum Verdict {
-    /// With its program, if steps may be left.
+    /// The transaction is committed. This holds its program if steps may be left.
     Committed(Bytes),
-    /// Or else it has committed everywhere, and was forgotten.
+    /// The transaction is aborted, or else it has committed everywhere and was forgotten.
     Aborted,
     Unknown,
 }
@@ -68,7 +70,8 @@ impl<'l> Transaction<'l> {
         self.is_committed.store(true, Relaxed);
     }
 
-    /// After a step or a commit without a reply: aborts the transaction if it has certainly not run, and returns whether it did.
+    /// Call this after a step or a commit without a reply. Aborts the transaction if it has certainly not
+    /// run, and returns whether it was aborted.
     pub fn abort_if_unrun(&self) -> bool {
         let is_unrun = !self.is_committed.load(Relaxed) && !self.may_be_committed.load(Relaxed);
         if is_unrun {
@@ -77,7 +80,8 @@ impl<'l> Transaction<'l> {
         is_unrun
     }
 
-    /// Takes it over, and settles whether it is committed. Every node that asks comes to the same verdict.
+    /// Takes the transaction over, and determines whether it is committed. Every node that asks comes to the
+    /// same verdict.
     pub async fn inquire(&self) -> Verdict {
         let answers = self.runtime.ask(self.to_all(Verb::Inquire)).await;
         let any = |wanted: Status| answers.iter().any(|answer| status(answer) == Ok(wanted));
@@ -157,7 +161,7 @@ impl<'l> Transaction<'l> {
         }
     }
 
-    /// Runs the shares and releases the locks. The items of each answer are the group's replies.
+    /// Runs each group's commands and releases the locks. The items of each answer are the group's replies.
     pub async fn commit(&self, progress: Progress<'_>) -> Vec<Answer> {
         let answers = self.run(self.to_all(Verb::Commit), progress).await;
         let has_ended = |answer| matches!(status(answer), Ok(Status::Ok | Status::Committed | Status::Gone));

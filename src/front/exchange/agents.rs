@@ -7,7 +7,7 @@ use quorate_core::wire::hop::{Answer, Demand};
 use quorate_runtime::io::{Agent, Driver};
 use quorate_runtime::meter::{Metered, Report};
 
-/// Runs before the replica, on its thread.
+/// The agent that runs a shard's submitter. It runs before the replica, on the replica's thread.
 pub struct Dispatch {
     /// Takes the batches of all front ends.
     pub submitter: Submitter,
@@ -15,7 +15,7 @@ pub struct Dispatch {
     pub requests: Producer<Demand>,
 }
 
-/// Runs after the store, on its thread.
+/// The agent that runs a shard's matcher. It runs after the store, on the store's thread.
 pub struct Collect {
     /// Returns the answers to all front ends.
     pub matcher: Matcher,

@@ -9,7 +9,8 @@ use quorate_core::base::Instant;
 use quorate_core::base::ring::Consumer;
 use quorate_core::wire::hop::Answer;
 
-/// To the coordinator, its groups' answers, and from the dispatcher, the outcomes that no shard has made.
+/// The rings between a front end's collector and its dispatcher. One carries the groups' answers to the
+/// coordinator, and the other brings the outcomes that no shard has produced.
 type LoopBack = (Queued<(Ticket, Outcome)>, Consumer<Finished>);
 
 /// The half of the exchange that runs inside [`Reply`](crate::Reply).
@@ -17,7 +18,7 @@ pub struct Collector {
     shard: u8,
     responses: Vec<Consumer<Response>>,
     loop_back: Option<LoopBack>,
-    /// Of the shard that runs inside this front end.
+    /// The matcher of the shard that runs inside this front end, if any.
     pub(crate) matcher: Option<Matcher>,
 }
 
@@ -41,7 +42,6 @@ impl Collector {
         Collector { shard, responses, loop_back: Some(loop_back), matcher }
     }
 
-    /// The number of its shard.
     pub(crate) fn shard(&self) -> u8 {
         self.shard
     }

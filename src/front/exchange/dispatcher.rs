@@ -24,7 +24,8 @@ pub struct Dispatcher {
     /// Batches for the shard that runs inside this front end.
     local: VecDeque<Request>,
     submitter: Option<Submitter>,
-    /// `None` for a front end that has its replica to itself. Its batches keep their numbers, and `selection` marks their groups.
+    /// `None` for a front end that is the only user of its replica. Its batches keep their numbers, and
+    /// `selection` marks their groups.
     shared: Option<Shared>,
     selection: Selection,
     /// When to try a full ring again.
@@ -42,9 +43,9 @@ pub(super) struct Shared {
     /// By shard; `None` for the one that runs inside this front end.
     senders: Vec<Option<RingSender<Request>>>,
     coordinator: Coordinator,
-    /// To the collector, the outcomes that no shard has made.
+    /// Sends the collector the outcomes that no shard has produced.
     outcomes: Queued<Finished>,
-    /// From the collector, for the coordinator.
+    /// The groups' answers for the coordinator, from the collector.
     answers: Consumer<(Ticket, Outcome)>,
 }
 
@@ -67,12 +68,11 @@ impl Dispatcher {
         Dispatcher { shard, submitter, shared: Some(shared), ..Dispatcher::alone() }
     }
 
-    /// The number of its shard.
     pub(crate) fn shard(&self) -> u8 {
         self.shard
     }
 
-    /// Tells its coordinator which node it runs on. Returns false if it has none.
+    /// Tells the front end's coordinator which node it runs on. Returns false if there is no coordinator.
     pub(crate) fn identify(&self, node: NodeId, incarnation: u64) -> bool {
         self.shared.as_ref().inspect(|it| it.coordinator.identify(node, it.front_end, incarnation)).is_some()
     }

@@ -1,8 +1,9 @@
-//! [`Gates`]: keeps the commands that wait for the locks of a transaction, and submits them again in the order of their connections.
+//! [`Gates`]: holds the commands that wait for the locks of a transaction, and submits them again in the order of their connections. Each group has its own *gate* for this.
 //!
-//! A store that turns a write away also turns away the node's later ones. The group's gate then *closes*, and sends a `Resume`, whose
-//! answer shows that all of them are back and tells which connections must wait. Their commands are *parked*, and the others go again.
-//! Once those have run, the gate opens for all but the parked connections, and probes until a lock is free.
+//! A store that rejects a write because of a lock also rejects the node's later writes. The group's gate then
+//! *closes*, and sends a `Resume` message. Its answer shows that all rejected batches have returned, and
+//! tells which connections must wait. Their commands are *parked*, and the others are resubmitted. Once those
+//! have run, the gate opens for all but the parked connections, and probes until a lock is free.
 
 use super::{Request, Requester};
 use crate::batching::contents::{Contents, Run};
@@ -32,11 +33,11 @@ const QUESTION_BYTES_MAX: usize = MIB / 2;
 /// What a gate asks its group.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Question {
-    /// Which connections must wait? The node's batches may run again.
+    /// Lets the node's batches run again, and asks which connections must wait.
     Resume,
-    /// Which connections must wait?
+    /// Only asks which connections must wait.
     Probe,
-    /// None waits any more.
+    /// Tells the group that no connection waits any more.
     Release,
 }
 
@@ -46,7 +47,7 @@ pub(super) enum Returned {
     Answer(GroupId, Question, Result<Replies, Failure>),
 }
 
-/// The matcher's way to the gates.
+/// The matcher's sending end of the channel to the gates.
 pub(super) struct Returns {
     sender: Sender<Returned>,
     doorbell: Arc<dyn Doorbell>,
@@ -60,7 +61,7 @@ impl Returns {
     }
 }
 
-/// Whose commands must keep their order.
+/// A sender whose commands must keep their order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Owner {
     Connection {
@@ -69,7 +70,8 @@ enum Owner {
     },
     /// The connections of a batch without [`Contents`].
     FrontEnd(u8),
-    /// The node itself. What needs no lock, such as a message for subscribers, does not depend on what does.
+    /// The node itself. Its batches that need no lock, such as a message for subscribers, need not wait for
+    /// those that do.
     Node {
         needs_locks: bool,
     },
@@ -77,13 +79,14 @@ enum Owner {
 
 #[derive(Default)]
 struct Gate {
-    /// Each connection's commands are in the order of these three lists, and none of a parked one's is in flight.
+    /// Each connection's commands are ordered as `parked`, `returned`, `held`. A parked connection has no
+    /// command in flight.
     parked: Vec<Request>,
     returned: Vec<Request>,
-    /// What has come while it was closed.
+    /// The batches that arrived while the gate was closed.
     held: Vec<Request>,
     is_closed: bool,
-    /// The owners and the bytes of `parked`.
+    /// The owners of the commands in `parked`.
     waiting: SortedSet<Owner>,
     parked_bytes: usize,
     /// The owners that the last question has listed.
@@ -95,7 +98,7 @@ struct Gate {
 pub(super) struct Gates {
     gates: SortedMap<GroupId, Gate>,
     receiver: Receiver<Returned>,
-    /// What the submitter must submit before anything else.
+    /// The batches that the submitter must submit before any new one.
     pub ready: VecDeque<Request>,
     /// Outcomes for the matcher to deliver.
     pub finished: Vec<(Requester, Outcome)>,
@@ -127,7 +130,8 @@ pub(super) fn is_ordered(payload: &Demand, requester: &Requester) -> bool {
     }
 }
 
-/// Sends a read through the log. That keeps a repeated one in order with the writes, and within the gate's reservation.
+/// Converts a read into a batch for the log. That keeps a resubmitted read in order with the writes, and
+/// within the locks that the group reserves for the gate.
 pub(super) fn logged(payload: Demand, left: Instant) -> Demand {
     match payload {
         Demand::Read { body, .. } | Demand::ReadAs { body, .. } => {
@@ -176,7 +180,7 @@ impl Request {
         (self.select(|at| !must_wait[at]), self.select(|at| must_wait[at]))
     }
 
-    /// A batch of some of its runs.
+    /// A batch of only some runs, where a run is the consecutive commands of one connection.
     fn select(&self, is_wanted: impl Fn(usize) -> bool) -> Option<Request> {
         let Requester::FrontEnd { front_end, kind, number, contents: Some(ref all), .. } = self.requester
         else {
@@ -267,7 +271,7 @@ impl Gate {
 }
 
 impl Gates {
-    /// `doorbell` wakes their thread.
+    /// `doorbell` wakes the thread that runs the gates.
     pub fn new(doorbell: Arc<dyn Doorbell>) -> (Gates, Returns) {
         let (sender, receiver) = channel();
         let gates = Gates { gates: SortedMap::new(), receiver, ready: VecDeque::new(), finished: Vec::new() };
@@ -292,7 +296,7 @@ impl Gates {
         self.gates.values().filter_map(|gate| gate.ask_at).min()
     }
 
-    /// Takes what has come back.
+    /// Processes the returned batches and the answers to questions, and asks the questions that are due.
     pub fn work(&mut self, now: Instant) {
         while let Ok(returned) = self.receiver.try_recv() {
             match returned {
@@ -321,7 +325,8 @@ impl Gates {
         let gate = self.gates.entry(group).or_insert_with(|| Gate { ask_at: Some(now), ..Gate::default() });
         if !gate.is_closed {
             gate.is_closed = true;
-            // A full ring may have kept batches here that the gate has let go.
+            // Batches that the gate has released may still be in `ready` because a ring was full. Take them
+            // back.
             let is_held = |it: &Request| it.group == group && is_ordered(&it.payload, &it.requester);
             let (held, others): (VecDeque<_>, _) = self.ready.drain(..).partition(is_held);
             gate.held = held.into();
@@ -345,7 +350,8 @@ impl Gates {
         let mut blocked = gate.blocked(items);
         let pause = pause_after(now.since(gate.since(now)));
         if question != Question::Resume {
-            // Only at a `Resume` are all of a connection's reads back, so only then can it begin to wait.
+            // Only at a `Resume` have all of a connection's reads returned, so only then can it begin to
+            // wait.
             blocked.retain(|owner| gate.waiting.contains(owner));
         }
         let is_unchanged = !blocked.is_empty() && blocked.len() == gate.waiting.len();
@@ -372,7 +378,8 @@ impl Gates {
         self.gates.insert(group, gate);
     }
 
-    /// Submits the parked commands of all but the `blocked` owners, and then a question whose answer shows that they have run or are back.
+    /// Submits the parked commands of all but the `blocked` owners, and then a question whose answer shows
+    /// that they have run or have returned.
     fn resubmit(&mut self, group: GroupId, gate: &mut Gate, blocked: SortedSet<Owner>, now: Instant) {
         gate.waiting = blocked;
         gate.parked_bytes = 0;

@@ -1,4 +1,6 @@
 //! [`Matcher`]: matches the answers of one shard's store and replica with the batches that were submitted, and returns each outcome.
+//!
+//! A batch that has met a transaction's lock goes back to its group's *gate*, which submits it again later.
 
 use super::gate::{Question, Returned, Returns, is_ordered};
 use super::{Notice, Open, Request, Requester, Response, RingSender, flush_all};
@@ -17,25 +19,26 @@ use std::time::Duration;
 /// How long the batches of a dropped group still wait for their answers. The store discards the replies that it had not produced yet.
 pub(super) const DROPPED_WAIT: Duration = Duration::from_secs(2);
 
-/// The way out of one shard.
+/// Routes one shard's answers back to their requesters.
 pub struct Matcher {
     shard: u8,
     source: Source,
-    /// By front end; `None` for the one that it runs in. A queue in front of a ring holds only answers that the front end has budgeted for.
+    /// By front end; `None` for the one that the matcher runs in. The overflow queue of a ring holds only
+    /// answers that the front end has budgeted for.
     senders: Vec<Option<RingSender<Response>>>,
     /// The batches without an answer.
     open: SortedMap<Key, Open>,
-    /// Only of groups that have a batch under verification.
+    /// The verifiers of the groups that have a batch under verification.
     verifiers: SortedMap<GroupId, Verifier>,
     /// `None` until the node has a group that verifies replies.
     pub(super) unverified: Option<Unverified>,
-    /// The group that the store's ring and the replica's ring are at.
+    /// The group to which the next answers in the store's ring and in the replica's ring belong.
     selected: [GroupId; 2],
-    /// Dropped groups, and when their open batches fail. The times rise.
+    /// Dropped groups, and when their open batches fail, in ascending order of time.
     dropped: VecDeque<(Instant, GroupId)>,
-    /// The groups that have turned a read away, and whose gate may not know that yet.
+    /// The groups that have rejected a read because of a lock, and whose gate may not know that yet.
     closing: Vec<GroupId>,
-    /// For the front end that it runs in.
+    /// The responses for the front end that the matcher runs in.
     pub(super) local: Vec<Response>,
     /// When to try a full ring again.
     retry_at: Option<Instant>,
@@ -44,7 +47,8 @@ pub struct Matcher {
 /// How a matcher learns of batches.
 enum Source {
     Submitter(Consumer<Notice>, Returns),
-    /// The front end has its replica to itself, so its plans name the batches. `last` has the newest write and the newest read.
+    /// The front end is the only user of its replica, so its reply plans identify the batches. `last` has the
+    /// numbers of the newest write and read batches.
     Plans {
         last: [u64; 2],
         verification: Option<Verification>,
@@ -90,7 +94,7 @@ impl Matcher {
         Matcher { shard, source, senders, unverified, ..Matcher::alone(None) }
     }
 
-    /// Shows it a plan of this shard's front end.
+    /// Registers the batches that a reply plan of this shard's front end refers to, if there is no submitter.
     #[inline]
     pub(crate) fn planned(&mut self, plan: &Plan) {
         let Source::Plans { last, verification } = &mut self.source else { return };
@@ -114,7 +118,7 @@ impl Matcher {
 
     /// Takes the answers of the store and the replica. Returns how much it did.
     pub(super) fn work(&mut self, now: Instant, answers: &mut [Consumer<Answer>; 2]) -> usize {
-        // These were there before the notices are taken, so each has had its notice.
+        // Count the answers before taking the notices, so that each counted answer's notice has arrived.
         let counts = [answers[0].len(), answers[1].len()];
         let notices = self.take_notices(now);
         for (ring, count) in counts.into_iter().enumerate() {
@@ -154,7 +158,8 @@ impl Matcher {
                 self.give_back_reads((group, Kind::Read, 0));
             }
         }
-        // The submitter may run on another thread, and let further reads pass before it learns that one was turned away.
+        // The submitter may run on another thread, and let further reads pass before it learns that one was
+        // rejected.
         if kind == Kind::Read && self.closing.contains(&group) && must_follow(&open) {
             self.give_back(group, open);
         } else {
@@ -328,7 +333,7 @@ impl Matcher {
         }
     }
 
-    /// Whether it holds nothing for any group.
+    /// Whether the matcher holds nothing for any group.
     #[cfg(test)]
     pub(super) fn is_idle(&self) -> bool {
         self.open.is_empty() && self.verifiers.is_empty() && self.dropped.is_empty()

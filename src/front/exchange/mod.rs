@@ -51,7 +51,7 @@ const CROSSING_MAX: usize = 256;
 /// `Overloaded`, so that a stalled shard does not stop the front ends.
 const WAITING_MAX: usize = GROUPS_MAX as usize;
 
-/// A batch for a group, and who waits for its answer.
+/// A batch for a group, and the requester that waits for its answer.
 struct Request {
     group: GroupId,
     payload: Demand,
@@ -59,7 +59,8 @@ struct Request {
 }
 
 enum Requester {
-    /// The clients of a front end. If `is_part`, the batch has only some runs of the one with this number.
+    /// The clients of a front end. If `is_part`, the batch has only some connections' commands from the batch
+    /// with this number.
     FrontEnd {
         front_end: u8,
         kind: Kind,
@@ -77,23 +78,23 @@ enum Requester {
 
 /// What comes back to a front end.
 enum Response {
-    /// With the time at which the store made the replies to a write batch.
+    /// The outcome of a clients' batch and, for a write batch, the time at which the store made its replies.
     Clients(Finished, Option<Instant>),
     Coordinator(Ticket, Outcome),
 }
 
-/// A batch without an answer.
+/// A batch that has been submitted and has no answer yet.
 struct Open {
     requester: Requester,
     verification: Option<Verification>,
-    /// The batch, if its group can turn it away because of a lock.
+    /// A copy of the batch for resubmission, if its group may reject it because of a transaction's lock.
     copy: Option<Box<Demand>>,
     made: Option<Instant>,
 }
 
 /// What a submitter tells the matcher of its shard.
 enum Notice {
-    /// The batch is going to the replica. The notice is in its ring first, so it arrives before any answer.
+    /// The batch is going to the replica. The notice is sent first, so it arrives before any answer.
     Submitted(Key, Open),
     /// The batch did not reach a replica.
     Finished(Requester, Outcome),
@@ -118,7 +119,8 @@ impl<T> RingSender<T> {
     }
 }
 
-/// The ends of the rings that one front end or shard writes, by the number of their reader, and of those that it reads.
+/// The ring ends of one front end or shard: those that it writes, indexed by their reader, and those that it
+/// reads.
 struct Ends<Out, In> {
     /// `None` between a shard and the front end that it runs in.
     outgoing: Vec<Option<RingSender<Out>>>,
@@ -128,19 +130,19 @@ struct Ends<Out, In> {
 /// What wakes the threads of a shard's [`Submitter`] and [`Matcher`].
 #[derive(Clone)]
 pub struct ShardDoorbells {
-    /// That of the replica, unless the submitter runs inside a front end.
+    /// Wakes the replica's thread, unless the submitter runs inside a front end.
     pub submitter: Arc<dyn Doorbell>,
-    /// That of the store, unless the matcher runs inside a front end.
+    /// Wakes the store's thread, unless the matcher runs inside a front end.
     pub matcher: Arc<dyn Doorbell>,
 }
 
 /// The parts of a node's exchange.
 pub struct Exchange {
-    /// For each front end.
+    /// The two halves of the exchange for each front end.
     pub front_ends: Vec<(Dispatcher, Collector)>,
-    /// For each shard. It is empty if they run inside the front ends.
+    /// The two halves for each shard. It is empty if they run inside the front ends.
     pub shards: Vec<(Submitter, Matcher)>,
-    /// The way in for other threads.
+    /// Lets other threads submit batches.
     pub caller: Caller,
 }
 
@@ -259,7 +261,8 @@ fn mesh(
     (client_ends, of_shards)
 }
 
-/// Flushes all links. Returns how many have sent, and whether values still wait, for which no reader wakes the writer.
+/// Flushes all senders. Returns how many have sent something, and whether values still wait. The caller must
+/// then retry, because a reader does not wake the writer.
 fn flush_all<T>(senders: &mut [Option<RingSender<T>>]) -> (usize, bool) {
     let mut count = 0;
     let mut is_blocked = false;

@@ -14,7 +14,7 @@ impl<T> Queued<T> {
     pub fn new(ring: Producer<T>) -> Queued<T> {
         Queued { ring, waiting: VecDeque::new(), has_sent: false }
     }
-    /// The number of values in front of the ring.
+    /// The number of values that wait for space in the ring.
     pub fn waiting(&self) -> usize {
         self.waiting.len()
     }

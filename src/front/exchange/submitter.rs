@@ -17,7 +17,7 @@ use std::sync::mpsc::Receiver;
 /// The number of batches that one turn takes from each source.
 const TURN_INPUTS_MAX: usize = 4096;
 
-/// The way into one shard.
+/// Submits the batches for one shard to its replica.
 pub struct Submitter {
     shard: u8,
     latest: Latest<Routes>,
@@ -30,10 +30,11 @@ pub struct Submitter {
     selection: Selection,
     /// The last write number and read number of each group that has been used, and whether its class has partitions.
     numbers: SortedMap<GroupId, ([u64; 2], bool)>,
-    /// Whether any has.
+    /// Whether any of those classes has partitions.
     has_partitions: bool,
     gates: Gates,
-    /// The source that is served next: a ring, then the front end that it runs in, and then the calls.
+    /// The source that is served next. The order is each ring, the front end that the submitter runs in, and
+    /// then the calls.
     source: usize,
     /// When to try the matcher's full ring again.
     retry_at: Option<Instant>,
@@ -65,7 +66,7 @@ impl Submitter {
         }
     }
 
-    /// Whether it serves several front ends or groups.
+    /// Whether the submitter serves several front ends or groups.
     pub(super) fn is_shared(&self) -> bool {
         !self.requests.is_empty() || 1 < self.routes.groups.len()
     }
@@ -74,7 +75,8 @@ impl Submitter {
         0 < self.notices.queue.waiting()
     }
 
-    /// `local` has the batches of the front end that it runs in. Returns how much it did.
+    /// Submits the waiting batches. `local` has those of the front end that the submitter runs in. Returns
+    /// how much it did.
     pub(super) fn work(
         &mut self,
         now: Instant,
@@ -104,7 +106,7 @@ impl Submitter {
         self.retry_at.into_iter().chain(of_gates).min()
     }
 
-    /// Sends a notice after which no answer comes that would wake the matcher.
+    /// Sends a notice and wakes the matcher, because no answer will follow that would wake it.
     #[cold]
     fn tell(&mut self, notice: Notice) {
         self.notices.queue.push(notice);
@@ -138,7 +140,8 @@ impl Submitter {
         let mut count = 0;
         let mut empty = 0;
         while empty < sources && count < TURN_INPUTS_MAX * sources {
-            // A batch may need a selector too, unless group 1 is the only group there has ever been.
+            // A batch may need a preceding message that selects its group, unless group 1 is the only group
+            // there has ever been.
             let needed = if self.routes.router.catalog().next_group == GroupId(2) { 1 } else { 2 };
             if replica.space() < needed || !self.notices.queue.has_space() {
                 self.retry_at = Some(now.after(FULL_PAUSE));
@@ -205,7 +208,8 @@ impl Submitter {
             self.refuse(requester);
             return None;
         };
-        // Only replies to log entries can be verified. A front end has made that choice itself.
+        // Only replies to log entries can be verified, so send reads through the log. A front end has already
+        // done that itself.
         if view.verification.is_some() && !matches!(requester, Requester::FrontEnd { .. }) {
             payload = super::gate::logged(payload, now);
         }

@@ -127,7 +127,7 @@ impl Node {
             self.shards[shard].answers.0.push(answer).unwrap();
         }
     }
-    /// Answers the next batch of a shard with its own body. Returns the batch's name.
+    /// Answers the next batch of a shard with its own body. Returns the batch's key.
     fn echo(&mut self, shard: usize) -> Option<Key> {
         let (group, payload) = self.pop_request(shard)?;
         let (kind, number, answer) = match payload {

@@ -1,4 +1,5 @@
-//! The native client between the rings of a process: in the place that the replica has in a node.
+//! The agent that connects the native client's state machine to the queues of its process. It takes the place
+//! that the replica has in a node.
 
 use super::core::{Core, Counters};
 use quorate_consensus::bft::CertificateChain;
@@ -12,10 +13,10 @@ use quorate_runtime::io::{Agent, Driver};
 use quorate_runtime::meter::{Metered, Report};
 use std::collections::VecDeque;
 
-/// Most values of each ring in a turn.
+/// The maximum number of values taken from each ring in one turn.
 const TURN_INPUTS_MAX: usize = 256;
 
-/// The ends of the rings that meet in this agent, and its numbers.
+/// The ring ends and shared counters that connect this agent to the others.
 pub struct Ports {
     /// Client requests from `front::take`.
     pub demands: Consumer<Demand>,
@@ -25,13 +26,13 @@ pub struct Ports {
     pub outgoing: Producer<Outgoing>,
     /// Answers for clients, to `front::reply`.
     pub answers: Producer<Answer>,
-    /// Heard: 1 once the process is to end.
+    /// Input: 1 once the process is to shut down.
     pub drain: SharedCounter,
-    /// Published: 1 when it is to end and everything is answered.
+    /// Output: 1 when the process is to shut down and everything is answered.
     pub drained: SharedCounter,
-    /// Published: who is in the group, as far as this client knows.
+    /// Output: the group's current membership, as far as this client knows.
     pub roster: SharedMembership,
-    /// Published: how many they are.
+    /// Output: the number of members.
     pub replicas: SharedCounter,
 }
 
@@ -41,12 +42,12 @@ pub struct ClientAgent {
     ports: Ports,
     answers_waiting: VecDeque<Answer>,
     dropped: u64,
-    /// Answers found no room then.
+    /// When the ring of answers was last found full, if answers still wait.
     blocked_at: Option<Instant>,
 }
 
 impl ClientAgent {
-    /// Around a core that has begun nothing.
+    /// Creates the agent for a core that has no requests yet.
     pub fn new(core: Core, ports: Ports) -> ClientAgent {
         ports.replicas.set(core.lineage().latest().members.len() as u64);
         ClientAgent { core, ports, answers_waiting: VecDeque::new(), dropped: 0, blocked_at: None }
@@ -89,7 +90,7 @@ impl ClientAgent {
         count + self.hand_over()
     }
 
-    /// Lets the other agents know when other members are in force.
+    /// Publishes the membership to the other agents when the epoch has changed.
     fn tell_members(&mut self) {
         let (chain, known) = (self.core.lineage(), self.ports.roster.latest());
         if known.membership.epoch != chain.latest().epoch {
@@ -101,7 +102,7 @@ impl ClientAgent {
     fn hand_over(&mut self) -> usize {
         let mut count = 0;
         for outgoing in self.core.outgoing.drain(..) {
-            // Delivery is weak by contract: what is not answered goes again.
+            // Messages may be dropped, because the core resends what is not answered.
             self.dropped += u64::from(self.ports.outgoing.push(outgoing).is_err());
             count += 1;
         }
@@ -117,7 +118,7 @@ impl ClientAgent {
     }
 }
 
-/// What is known of the group now.
+/// Returns `before`, updated to the latest epoch of `chain`.
 fn current_membership(before: &CurrentMembership, chain: &CertificateChain) -> CurrentMembership {
     let base = chain.charters().last().map_or(before.base, |certificate| certificate.vote);
     CurrentMembership { membership: chain.latest().clone(), base, ..before.clone() }

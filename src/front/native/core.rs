@@ -1,33 +1,44 @@
-//! The native client as a state machine: it is told facts and writes what it wants into two lists, which its driver drains.
+//! The native client as a state machine without I/O. It takes requests, replies and timeouts, and fills two
+//! lists, of messages and of answers, which its driver drains.
 //!
-//! A batch goes to the primary and is answered when enough replicas say the same. All hear of one now and then, so that they see how long
-//! the primary takes. What is not answered in time goes to all, signed: "if the client does not receive replies soon enough, it broadcasts
-//! the request to all replicas" (TOCS 2002, 4.2). Batches of a lane carry rising sequences, so a repetition takes effect once
-//! (`wire::sequence`), and each replica keeps the replies to the last [`WINDOW`] of them. How long "in time" is follows from how long the
-//! group takes to answer (`latency`).
+//! A batch goes to the primary, and is answered when enough replicas send the same reply. Now and then a
+//! batch is broadcast, so that all replicas can see how long the primary takes. A batch that is not answered
+//! in time is signed and broadcast: "if the client does not receive replies soon enough, it broadcasts the
+//! request to all replicas" (TOCS 2002, 4.2). The timeout follows the group's measured latency.
 //!
-//! Without a leader, `primary` is the replica that proposes this client's batches. The client moves to the next one after each timeout.
+//! The client has three request streams, called *lanes*: writes, ordered reads and fast reads. The batches of
+//! a lane carry increasing sequence numbers, so a resent batch takes effect once (`wire::sequence`). Each
+//! replica keeps the replies to the last [`WINDOW`] of them.
 //!
-//! # Whose replies are waited for
-//! A write that has nothing beside it names as many replicas as answer it, and only these reply at once (`pbft::lazy_votes`): on a small machine the
-//! others' messages would stand in its way. Who of them is late or says something else is named last from then on, so a liar delays one
-//! write or two by a few milliseconds, and then nobody waits for it. What makes no store grow, as reads, names nobody: their replies may be
-//! long, and such a one comes from one replica, which the client does not choose.
+//! Without a leader, `primary` is the replica that proposes this client's batches. The client moves to the
+//! next one after each timeout.
+//!
+//! # Awaited replicas
+//! A write that is the only request in flight names as many replicas as are needed to answer it. Only these
+//! reply at once (`pbft::lazy_votes`), because on a small machine the others' messages would delay the write.
+//! A named replica that is late or disagrees is ranked last from then on. So a Byzantine replica delays one
+//! or two writes by a few milliseconds, and is then no longer awaited. A batch that cannot grow the store,
+//! such as one of reads, names no replicas: its reply may be long, and a long reply comes from one replica,
+//! which the client does not choose.
 //!
 //! # Fast reads
-//! With `fast_reads` a read asks all replicas what stands in their stores now, and is answered when a strong quorum says the same. Then
-//! writes too must wait for a strong quorum: any two share a correct replica, so what a write's quorum has executed, some correct one of
-//! every read's quorum shows. With `f + 1` on either side a read may miss a write that was acknowledged before it (hazard B12). When too
-//! few agree, the read is ordered like a write; stores show what is decided only, nothing tentative, and after a restart nothing before they
-//! have caught up with what they have shown (`replica::shard`). The price in liveness, and its cure
-//! (decisions reach every replica, last replies are replicated), are those of Berger, Reiser and Bessani (SRDS 2021).
+//! With `fast_reads`, a read asks all replicas for their current state, and is answered when a strong quorum
+//! agrees. Writes must then wait for a strong quorum too. Any two strong quorums share a correct replica, so
+//! every read's quorum has a correct replica that has executed each acknowledged write. With `f + 1` on
+//! either side, a read may miss a write that was acknowledged before it (hazard B12). When too few replicas
+//! agree, the read is ordered like a write. Stores show only decided state, nothing tentative, and after a
+//! restart they answer no fast read until they have caught up with what they showed before
+//! (`replica::shard`). The cost in liveness, and its remedy (decisions reach every replica, and the last
+//! replies are replicated), are those of Berger, Reiser and Bessani (SRDS 2021).
 //!
-//! # Members that change
-//! The client begins with the members that it is configured with and follows charters ([`CertificateChain`]). It asks the members for them now and
-//! then, more often while something is not answered, and at once when a reply names a later epoch than its own. Whom it asks, whom it
-//! believes and how many of them must agree follow the epoch. Every reply names the epoch of the state that it is made of, and counts in
-//! that alone: quorums of two epochs need not meet, so a fast read by the one could miss a write that was acknowledged by the other. What
-//! is not answered when an epoch begins is asked anew of its members, who each know whether it has taken effect.
+//! # Membership changes
+//! The client starts with the configured members, and follows epoch certificates ([`CertificateChain`]). It
+//! asks the members for new certificates periodically, more often while a request is unanswered, and at once
+//! when a reply names a later epoch than its own. The epoch determines which replicas it asks, whose replies
+//! count, and how many must agree. Every reply names the epoch of the state that it was computed from, and
+//! counts only in that epoch: the quorums of two epochs need not intersect, so a fast read in one could miss
+//! a write that was acknowledged in the other. Requests that are unanswered when an epoch begins are resent
+//! to its members, each of which knows whether they have taken effect.
 
 use super::split;
 use bytes::Bytes;
@@ -45,70 +56,77 @@ use quorate_core::wire::hop::{Answer, Demand, Failure, Outgoing};
 use quorate_core::wire::{self, Batch};
 use std::time::Duration;
 
-/// Most batches of a lane that are not answered: as many replies as every replica keeps.
+/// The maximum number of unanswered batches in a lane. It equals the number of replies that every replica
+/// keeps.
 pub const WINDOW: usize = 32;
 
-/// The lane of what the front writes, that of reads which are ordered, and that of reads which are not.
+/// The lanes of writes, of ordered reads and of fast (unordered) reads.
 const WRITES: u8 = 0;
 const ORDERED_READS: u8 = 1;
 const FAST_READS: u8 = 2;
 
-/// How often the members are asked whether they still are.
+/// How often the members are asked for certificates of newer epochs.
 const ASK_EVERY: Duration = Duration::from_secs(1);
-/// The same while something is not answered for so long: those who do not answer may be members no more.
+/// The interval instead while a request has been unanswered for this long, because the silent replicas may no
+/// longer be members.
 const ASK_OPEN: Duration = Duration::from_millis(100);
-/// The same while somebody says that they are not: a liar may always say so.
+/// The interval instead while replies name a later epoch. It is not zero, because a Byzantine replica may
+/// always claim one.
 const ASK_PAUSE: Duration = Duration::from_millis(20);
 
-/// So long is a long reply waited for once enough replicas agree on its digest: it comes from one, who may be gone. Doubles a few times.
+/// How long to wait for a long reply once enough replicas agree on its digest. It comes from one replica,
+/// which may have failed. The wait doubles a few times.
 const BODY_PAUSE: Duration = Duration::from_millis(20);
 
-/// About so often a batch goes to all at once, signed: a primary that delays what it alone has heard of is not seen to be slow. When exactly
-/// it must not know, so chance decides.
-const SHOW_EVERY: Duration = Duration::from_millis(200);
+/// The mean interval at which a batch is signed and broadcast at once. Otherwise the backups could not notice
+/// a primary that delays the batches which only it has received. The times are random, so that the primary
+/// cannot predict them.
+const BROADCAST_EVERY: Duration = Duration::from_millis(200);
 
-/// Most of these doublings.
+/// How often `BODY_PAUSE` may double.
 const DOUBLINGS_MAX: u32 = 3;
 /// An arriving reply adds at most this many times `answer_within`, because a Byzantine replica could send one for ever.
 const EXTENSIONS_MAX: u32 = 7;
 
-/// How a batch convinces replicas that this client made it.
+/// How a batch proves to replicas that this client made it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Auth {
     /// The client signs each batch.
     Sign,
-    /// By a tag for each replica; what all hear of, and what goes again, is signed. Once a replica asks for signatures, everything is: it may
-    /// have seen this client's tags fail, whoever's fault that was.
+    /// The client adds a MAC for each replica. Broadcast and resent batches are signed. Once a replica asks
+    /// for signatures, all batches are: that replica may have seen invalid MACs from this client, whoever
+    /// caused them.
     Mac,
 }
 
-/// What a client is made of.
+/// The configuration of a native client.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The group that the client talks to.
     pub group: GroupId,
     /// The client's id.
     pub me: NodeId,
-    /// Rises from one life of this client to the next.
+    /// The client's incarnation, which increases with each start.
     pub boot: u64,
-    /// Reads need not be ordered; equal at all nodes and clients of the group.
+    /// Whether reads may bypass ordering. It must be equal on all nodes and clients of the group.
     pub fast_reads: bool,
     /// How the client authenticates its batches.
     pub auth: Auth,
-    /// After which silence at the earliest a batch goes again, to all; later where the group takes longer.
+    /// The minimum timeout after which a batch is resent to all replicas. The timeout grows if the group is
+    /// slower.
     pub retry_after: Duration,
-    /// After which wait the outcome is unknown to whoever asked.
+    /// How long a request may stay unanswered before its outcome is reported as unknown.
     pub answer_within: Duration,
 }
 
-/// What is done with the replies to a batch.
+/// The caller's request that a batch's replies answer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Asked {
     Write(u64),
     Read(u64),
 }
 
-/// A batch, or a read that is not ordered, under way.
+/// A batch or a fast read in flight.
 #[derive(Debug)]
 struct Pending {
     asked: Asked,
@@ -117,17 +135,17 @@ struct Pending {
     submitted: Instant,
     /// What `Core::extend` has added to its time limit.
     extension: Duration,
-    /// Whose replies it waits for, if for certain ones.
+    /// The replicas that it names to reply at once. Empty if it names none.
     awaited: NodeSet,
-    /// When it was sent last; `None` before, and when it must go again at once.
+    /// When it was last sent. `None` before the first attempt, and when it must be resent at once.
     sent: Option<Instant>,
     attempts: u32,
-    /// How long a silence is borne after that.
+    /// How long after `sent` the attempt times out.
     timeout: Duration,
     tally: Tally,
-    /// Replies as they came, one a digest.
+    /// The reply bodies received, one for each digest.
     replies: Vec<Body>,
-    /// Since when enough agree on a digest whose reply nobody has sent.
+    /// Since when enough replicas agree on a digest whose reply body has not arrived.
     agreed_at: Option<Instant>,
 }
 
@@ -152,19 +170,19 @@ impl Pending {
     }
     fn hear(&mut self, from: NodeId, reply: &Reply) {
         self.tally.hear(from, reply.digest);
-        // Of liars' replies there is at most one each.
+        // Each replica's vote counts once, so a Byzantine replica can add at most one body.
         let is_news =
             self.tally.has(from, reply.digest) && self.replies.iter().all(|r| r.digest() != reply.digest);
         if is_news && !reply.body.is_empty() {
             self.replies.push(reply.body.clone());
         }
     }
-    /// What `enough` replicas reply, once it is here.
+    /// The reply on which `enough` replicas agree, once its body has arrived.
     fn agreed(&self, enough: usize) -> Option<Body> {
         let digest = self.tally.agreed(enough)?;
         self.replies.iter().chain([&Body::EMPTY]).find(|reply| reply.hash() == digest).cloned()
     }
-    /// Whether it was sent, and enough replies should have come.
+    /// Whether the last attempt has timed out.
     fn is_silent(&self, now: Instant, settings: &Settings) -> bool {
         self.sent.is_some() && self.silent_at(settings) <= now
     }
@@ -172,7 +190,7 @@ impl Pending {
         let again = self.sent.map_or(Instant::ZERO, |sent| sent.after(self.timeout));
         again.min(self.submitted.after(settings.answer_within + self.extension))
     }
-    /// Whether it is decided, and only the reply itself has not come.
+    /// Whether enough replicas agree on a digest, but its reply body is overdue.
     fn lacks_reply(&self, now: Instant) -> bool {
         self.reply_due().is_some_and(|at| at <= now)
     }
@@ -185,7 +203,7 @@ impl Pending {
         (self.sent, self.timeout) = (Some(now), timeout);
         self.attempts += 1;
     }
-    /// How long it took, if it is clear which time of sending was answered.
+    /// The request's latency, if it was sent only once. Otherwise it is unclear which attempt was answered.
     fn took(&self, now: Instant) -> Option<Duration> {
         self.sent.filter(|_| self.attempts == 1).map(|sent| now.since(sent))
     }
@@ -197,14 +215,14 @@ impl Pending {
     }
 }
 
-/// Batches of one sequence.
+/// The requests of one lane.
 #[derive(Debug, Default)]
 struct Pipeline {
     last: u64,
     open: SortedMap<u64, Pending>,
 }
 
-/// What has been done so far.
+/// The client's statistics.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counters {
     /// Batches and reads answered.
@@ -217,9 +235,9 @@ pub struct Counters {
     pub fast: u64,
     /// Reads that had to be ordered after all.
     pub fallen_back: u64,
-    /// Words of replicas that were not what enough others said.
+    /// Replies that differed from the accepted one.
     pub contradicted: u64,
-    /// Words about another epoch than this client was in.
+    /// Replies that named another epoch than the client's.
     pub of_other_epochs: u64,
 }
 
@@ -228,50 +246,51 @@ pub struct Core {
     /// Defines the messages that request and carry epoch certificates.
     pub(super) protocol: ProtocolKind,
     settings: Settings,
-    /// The own one, and those of the members.
+    /// The client's signing key, and the members' public keys.
     keys: Keyring,
-    /// How the members came about that are asked, believed and counted.
+    /// The epoch certificates that lead to the current members.
     chain: CertificateChain,
-    /// Its latest members; rising.
+    /// The members of the latest epoch, in ascending order.
     members: Vec<NodeId>,
-    /// How many of them must agree.
+    /// The quorum sizes of that epoch.
     quorum: Quorum,
-    /// The members, last those who were waited for in vain.
+    /// The members in the order in which they are awaited. Those that were late come last.
     ranked: Vec<NodeId>,
-    /// Those in whose place others had to answer: `f` at most, who stay last.
+    /// The awaited members in whose place others had to answer. They are at most `f`, and stay last in
+    /// `ranked`.
     missed: NodeSet,
-    /// When they were asked last whether they still are the members.
+    /// When the members were last asked for newer epoch certificates.
     asked: Option<Instant>,
-    /// One has named a later epoch since.
+    /// Whether a reply has named a later epoch since then.
     is_behind: bool,
     writes: Pipeline,
     ordered_reads: Pipeline,
     fast_reads: Pipeline,
-    /// How long ordered batches take, and reads that are not ordered.
+    /// The measured latency of ordered batches. `unordered` is that of fast reads.
     ordered: Latency,
     unordered: Latency,
-    /// Who leads, as each replica last said.
+    /// The leader that each replica has last reported.
     hints: SortedMap<NodeId, NodeId>,
     primary: NodeId,
-    /// When all hear of the next batch at once.
-    show_at: Instant,
+    /// From this time on, the next batch is broadcast.
+    broadcast_at: Instant,
     dice: Prng,
     counters: Counters,
-    /// To be sent, in order.
+    /// The messages to send, in order.
     pub outgoing: Vec<Outgoing>,
     /// Answers that are ready for the caller.
     pub answers: Vec<Answer>,
 }
 
 impl Core {
-    /// A client that signs with `key`, of the group whose members came about so.
+    /// Creates a client that signs with `key`, for the group whose membership `chain` certifies.
     pub fn new(settings: Settings, chain: CertificateChain, key: SigningKey) -> Core {
         let members: Vec<NodeId> = chain.latest().nodes().iter().collect();
         assert!(!members.is_empty() && !members.contains(&settings.me));
         let (primary, quorum) = (members[0], chain.quorum());
         let pipeline = Pipeline::default;
         let latency = Latency::new(settings.retry_after, settings.answer_within);
-        // Nobody else can make this signature.
+        // Seed the generator with a signature, which nobody else can compute.
         let secret = key.sign(format!("quorate v1 dice {}", settings.boot).as_bytes());
         let dice = Prng::from_seed(u64::from_le_bytes(*secret.0.first_chunk().expect("it is longer")));
         Core {
@@ -294,7 +313,7 @@ impl Core {
             unordered: latency,
             hints: SortedMap::new(),
             primary,
-            show_at: Instant::ZERO.after(SHOW_EVERY),
+            broadcast_at: Instant::ZERO.after(BROADCAST_EVERY),
             dice,
             counters: Counters::default(),
             outgoing: Vec::new(),
@@ -322,19 +341,18 @@ impl Core {
         answers.extend(self.pending().map(|pending| failed(pending.asked, Failure::Indeterminate)));
         answers
     }
-    /// What has been done so far.
     pub fn counters(&self) -> Counters {
         self.counters
     }
-    /// How the members came about, as far as this client knows.
+    /// The epoch certificates that this client knows.
     pub fn lineage(&self) -> &CertificateChain {
         &self.chain
     }
-    /// Who leads, as far as this client knows.
+    /// The primary, as far as this client knows.
     pub fn primary(&self) -> NodeId {
         self.primary
     }
-    /// The same, or `None` if the protocol has no leader.
+    /// Like `primary`, but `None` if the protocol has no leader.
     pub fn leader(&self) -> Option<NodeId> {
         (!self.is_leaderless()).then_some(self.primary)
     }
@@ -346,7 +364,7 @@ impl Core {
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
-    /// Whether more may be demanded.
+    /// Whether the client can accept another request.
     pub fn has_room(&self) -> bool {
         let reads = self.ordered_reads.open.len() + self.fast_reads.open.len();
         self.writes.open.len() < WINDOW && reads < WINDOW
@@ -354,11 +372,11 @@ impl Core {
     fn is_leaderless(&self) -> bool {
         self.protocol.capabilities().is_leaderless()
     }
-    /// Equal replies that answer a write, or a read that is ordered.
+    /// How many matching replies answer a write or an ordered read.
     fn enough(&self) -> usize {
         replies_needed(self.quorum, self.settings.fast_reads)
     }
-    /// Equal replies that answer a read that is not.
+    /// How many matching replies answer a fast read.
     fn enough_unordered(&self) -> usize {
         match canary::on(Canary::FastReadWeakQuorum) {
             true => self.quorum.weak(),
@@ -366,7 +384,7 @@ impl Core {
         }
     }
 
-    /// Somebody wants something. Write sequences rise.
+    /// Submits a request. The sequence numbers of writes must increase.
     pub fn demand(&mut self, now: Instant, request: Demand) {
         match request {
             Demand::Group(_) => unreachable!("the caller removes selectors"),
@@ -386,7 +404,8 @@ impl Core {
         self.flush(now);
     }
 
-    /// A replica speaks, over a link that only it can speak over. What it says is not yet believed.
+    /// Handles a message from a replica. The connection has authenticated the sender, but the content is not
+    /// trusted.
     pub fn receive(&mut self, now: Instant, from: NodeId, message: Message) {
         let reply = match message {
             Message::Replied(reply) => reply,
@@ -440,9 +459,12 @@ impl Core {
         }
     }
 
-    /// Whoever was waited for too long is waited for last from now on, though its reply was the `last` that was needed. One whose reply others
-    /// have merely overtaken keeps its place, else a liar would come to the front by being quick. In a large group every
-    /// write takes so long and all take turns, but for those whose replies did not come or were wrong.
+    /// Updates the order in which replicas are awaited, after a request was answered.
+    ///
+    /// If the request was slow, an awaited replica that was late moves to the end, even if its reply was the
+    /// `last` one needed. A replica whose reply was merely overtaken keeps its place, or a Byzantine replica
+    /// could reach the front by being quick. In a large group every write is slow, so all replicas take
+    /// turns, except those whose replies were missing or wrong.
     fn rank(&mut self, now: Instant, answered: &Pending, last: NodeId, digest: Digest) {
         if answered.took(now).is_some_and(|took| DEFERRAL_MAX / 2 <= took) {
             let is_late = |node: &NodeId| *node == last || !answered.tally.has(*node, digest);
@@ -455,7 +477,8 @@ impl Core {
             });
         }
     }
-    /// Whose replies a batch waits for that has nothing beside it: so many as answer it. With fast reads everybody, for these ask all.
+    /// The replicas that a batch names if it is the only request in flight: as many as are needed to answer
+    /// it. With fast reads it names none, so that all reply at once, because fast reads ask all.
     fn awaited(&self) -> NodeSet {
         match self.len() == 1 && !self.settings.fast_reads && !self.is_leaderless() {
             true => self.ranked.iter().take(self.enough()).copied().collect(),
@@ -463,7 +486,8 @@ impl Core {
         }
     }
 
-    /// Somebody shows how an epoch began. That its members of the epoch before have signed it is what counts, not who shows it.
+    /// Handles an epoch certificate. It counts if the previous epoch's members have signed it, whoever sent
+    /// it.
     pub fn chartered(&mut self, now: Instant, certificate: &EpochCertificate) {
         if self.chain.follow(certificate) {
             self.enter_epoch(now);
@@ -478,7 +502,8 @@ impl Core {
         }
     }
 
-    /// Sends all outstanding batches to every replica. One that has applied a batch before repeats its reply.
+    /// Sends all outstanding batches to every replica. A replica that has already applied a batch repeats its
+    /// reply.
     pub fn send_to_all(&mut self, now: Instant) {
         self.writes.open.values_mut().for_each(|pending| pending.sent = None);
         self.flush(now);
@@ -500,7 +525,7 @@ impl Core {
         }
     }
 
-    /// Holds another key, to sign with in the epochs that list it.
+    /// Adds a spare key, to sign with in the epochs that list it.
     pub fn hold(&mut self, key: SigningKey) {
         self.keys =
             self.keys.clone().with_spare(key).renewed(self.settings.me, self.chain.latest().signing_keys());
@@ -516,7 +541,7 @@ impl Core {
         // An epoch begins in its first view.
         self.primary = self.members[0];
         self.hints.clear();
-        // There may be more to follow.
+        // Ask again at once, because further epochs may follow.
         (self.asked, self.is_behind) = (None, false);
         for pipeline in [&mut self.writes, &mut self.ordered_reads, &mut self.fast_reads] {
             for pending in pipeline.open.values_mut() {
@@ -527,7 +552,7 @@ impl Core {
         self.flush(now);
     }
 
-    /// When the members are to be asked whether they still are.
+    /// When to ask the members next for newer epoch certificates.
     fn ask_at(&self) -> Instant {
         let Some(asked) = self.asked else { return Instant::ZERO };
         let regular = asked.after(if self.is_behind { ASK_PAUSE } else { ASK_EVERY });
@@ -540,7 +565,8 @@ impl Core {
             .flat_map(|pipeline| pipeline.open.values())
     }
 
-    /// Says in which epoch this client is, as a replica does that may have slept: who knows of a later one shows how it began.
+    /// Sends the client's epoch to all members, as a lagging replica does. A member that knows a later epoch
+    /// replies with its certificate.
     fn request_certificates(&mut self, now: Instant) {
         (self.asked, self.is_behind) = (Some(now), false);
         let Some(message) = self.protocol.certificate_request(self.chain.latest().epoch) else { return };
@@ -549,7 +575,8 @@ impl Core {
         self.outgoing.extend(to.map(|to| Outgoing { to: *to, group, message: message.clone() }));
     }
 
-    /// A replica orders nothing of this client that is not signed. A liar's word is as good: a signature costs little.
+    /// Handles a replica's refusal of unsigned batches by signing from now on. One replica's claim is enough,
+    /// even if it is Byzantine, because a signature costs little.
     fn unsigned(&mut self, now: Instant, from: NodeId, boot: u64) {
         let Settings { auth, boot: mine, .. } = self.settings;
         if auth == Auth::Sign || boot != mine || !self.members.contains(&from) {
@@ -562,7 +589,8 @@ impl Core {
         self.flush(now);
     }
 
-    /// A replica's word about who leads counts when a correct one says the same.
+    /// Records a replica's report of the leader. It is accepted once `f + 1` replicas agree, so that one of
+    /// them is correct.
     fn hear_hint(&mut self, from: NodeId, leader: NodeId) {
         self.hints.insert(from, leader);
         let votes = self.hints.values().filter(|hint| **hint == leader).count();
@@ -579,12 +607,12 @@ impl Core {
                 Answer::Write { sequence, replies: bytes, ends, made: now, voices: None }
             }
             (Asked::Read(id), Some(ends)) => Answer::Read { id, replies: bytes, ends },
-            // Enough replicas said it, so this client does not know their version's replies.
+            // Enough replicas agree on these bytes, so this client cannot parse the replies of their version.
             (asked, None) => failed(asked, Failure::Indeterminate),
         });
     }
 
-    /// Orders a read whose replies cannot agree any more.
+    /// Falls back to an ordered read if the replies to a fast read can no longer reach a quorum.
     fn fall_back_if_hopeless(&mut self, now: Instant, sequence: u64) {
         let (enough, members) = (self.enough_unordered(), self.members.len());
         let Some(pending) = self.fast_reads.open.get(&sequence) else { return };
@@ -609,7 +637,8 @@ impl Core {
         self.flush(now);
     }
 
-    /// What was said over the link to `peer` may be lost: what is not answered goes again when it is due, to all.
+    /// Handles the expired timers: gives up requests that are too old, resends the overdue ones to all
+    /// replicas, and asks for epoch certificates if that is due.
     pub fn timeout(&mut self, now: Instant) {
         let within = self.settings.answer_within;
         for pipeline in [&mut self.writes, &mut self.ordered_reads, &mut self.fast_reads] {
@@ -621,7 +650,8 @@ impl Core {
             let gone: Vec<Pending> =
                 late.iter().filter_map(|sequence| pipeline.open.remove(sequence)).collect();
             if !gone.is_empty() {
-                // Those behind them were made while they were alive, and would wait for them: they go again.
+                // The later batches were sent with a `min_pending` that makes them wait for the abandoned
+                // ones, so resend them.
                 pipeline.open.values_mut().for_each(|pending| pending.sent = None);
             }
             self.counters.indeterminate += gone.len() as u64;
@@ -634,12 +664,14 @@ impl Core {
             self.fall_back(now, sequence);
         }
         for pipeline in [&mut self.writes, &mut self.ordered_reads] {
-            // A batch takes effect only behind those before it (`wire::sequence`). Where one is lost, so are all behind it, and if each
-            // went again in its own time, those that are sent meanwhile would be lost in turn, for ever.
+            // A batch takes effect only after its predecessors (`wire::sequence`). If one is lost, so are all
+            // later ones, so resend them together. If each were resent on its own timer, the batches sent
+            // meanwhile would be lost in turn, forever.
             let behind =
                 pipeline.open.values_mut().skip_while(|pending| !pending.is_silent(now, &self.settings));
             behind.for_each(|pending| pending.sent = None);
-            // Whoever is asked again replies at length. Nothing is lost, so those behind it need not go again.
+            // A replica answers a resent batch with the full reply. No batch was lost, so the later ones need
+            // not be resent.
             for pending in pipeline.open.values_mut().filter(|pending| pending.lacks_reply(now)) {
                 (pending.sent, pending.agreed_at) = (None, None);
             }
@@ -650,7 +682,7 @@ impl Core {
         }
     }
 
-    /// However much is not answered in time, it is one silence.
+    /// Increases the timeouts once, however many requests have timed out.
     fn back_off(&mut self, now: Instant) {
         let settings = &self.settings;
         let is_silent =
@@ -672,7 +704,7 @@ impl Core {
         self.pending().map(|pending| pending.due(&self.settings)).fold(self.ask_at(), Instant::min)
     }
 
-    /// Sends what is to be sent.
+    /// Sends all requests that are due.
     fn flush(&mut self, now: Instant) {
         let Settings { group, me, boot, auth, .. } = self.settings;
         let (timeout, awaited) = (self.ordered.silence(), self.awaited());
@@ -687,21 +719,21 @@ impl Core {
                 self.counters.again += u64::from(1 < attempt);
                 let origin = Origin { node: me, lane: number, boot };
                 let mut batch = Batch { origin, sequence, min_pending, growth, body, ..Batch::default() };
-                let is_shown = 1 < attempt || (has_primary && self.show_at <= now);
-                if is_shown {
-                    let more = self.dice.below(SHOW_EVERY.as_nanos() as u64);
-                    self.show_at = now.after(SHOW_EVERY / 2 + Duration::from_nanos(more));
+                let is_broadcast = 1 < attempt || (has_primary && self.broadcast_at <= now);
+                if is_broadcast {
+                    let more = self.dice.below(BROADCAST_EVERY.as_nanos() as u64);
+                    self.broadcast_at = now.after(BROADCAST_EVERY / 2 + Duration::from_nanos(more));
                 }
-                let is_awaited = !is_shown && number == WRITES && 0 < growth;
+                let is_awaited = !is_broadcast && number == WRITES && 0 < growth;
                 pending.awaited = if is_awaited { awaited } else { NodeSet::default() };
                 batch.awaited = pending.awaited;
                 let said = signed_batch(group, &batch);
-                match auth == Auth::Sign || is_shown {
+                match auth == Auth::Sign || is_broadcast {
                     true => batch.signature = self.keys.sign(&said),
                     false => batch.macs = self.keys.authenticator(&self.members, &said),
                 }
                 let message: wire::Message = Message::Batch { batch, attempt }.into();
-                let to = self.members.iter().filter(|to| is_shown || **to == self.primary);
+                let to = self.members.iter().filter(|to| is_broadcast || **to == self.primary);
                 self.outgoing.extend(to.map(|to| Outgoing { to: *to, group, message: message.clone() }));
             }
         }

@@ -1,4 +1,4 @@
-//! Where each of several RESP replies ends.
+//! Finds where each of several RESP replies ends, and shortens replies that do not fit a frame.
 
 use quorate_core::base::Arrange;
 use quorate_resp::read;
@@ -8,9 +8,9 @@ pub fn reply_ends(batch: &[u8], replies: &[u8]) -> Option<Vec<u32>> {
     ends(replies, quorate_resp::batch::Frames::new(batch).count())
 }
 
-/// The ends of `count` replies that stand one after another and fill `bytes`; `None` if they do not.
+/// The end offsets of `count` consecutive replies. `None` unless they fill `bytes` exactly.
 pub fn ends(bytes: &[u8], count: usize) -> Option<Vec<u32>> {
-    // A reply has at least three bytes: what is reserved is bounded by what is there.
+    // A reply has at least three bytes, so the input bounds the allocation.
     let mut ends = Vec::with_capacity(count.min(bytes.len() / 3 + 1));
     let mut rest = bytes;
     while !rest.is_empty() {
@@ -26,7 +26,8 @@ pub fn shorten_replies(bytes: &[u8], bytes_max: usize) -> Vec<u8> {
     shorten_replies_to(&[], bytes, bytes_max)
 }
 
-/// The same for the replies to `batch`. Those of its reads go first, because the reply to a write cannot be had again.
+/// Like `shorten_replies`, for the replies to `batch`. Those of its reads are replaced first, because the
+/// reply to a write cannot be requested again.
 #[cold]
 pub fn shorten_replies_to(batch: &[u8], bytes: &[u8], bytes_max: usize) -> Vec<u8> {
     let reads = Vec::from_iter(quorate_resp::batch::Reader::new(batch).map(|command| command.op.is_read()));

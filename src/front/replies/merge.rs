@@ -58,15 +58,16 @@ pub(crate) struct Merge {
     count: u64,
     /// The number of parts that succeeded. For `SCAN`, the number of groups that are finished.
     done: usize,
-    /// The own cursor of the first group that `SCAN` did not finish.
+    /// The cursor within the first group that `SCAN` did not finish.
     within: u32,
     /// The first error, as a reply.
     error: Option<Vec<u8>>,
     /// Whether a part failed that may have taken effect.
     is_uncertain: bool,
-    /// Whether further parts are of no use: one has failed, or has the answer.
+    /// Whether further parts are useless, because one has failed or has decided the answer.
     is_decided: bool,
-    /// The sum of the balances that the parts have reported.
+    /// The sum of the balances that the parts have reported. It reveals a listing that saw half of a
+    /// transaction (`coordinator::listing`).
     pub balance: u64,
 }
 
@@ -121,7 +122,7 @@ impl Merge {
                 self.error = Some(reply.to_vec());
             }
         } else if self.op == Op::Script {
-            // The groups give equal replies, but for the digits of `SCRIPT EXISTS`, where a 0 wins.
+            // The groups give equal replies, except for the digits of `SCRIPT EXISTS`, where a 0 wins.
             if self.bytes.len() != reply.len() {
                 self.bytes = reply.to_vec();
             }
@@ -191,7 +192,8 @@ impl Merge {
             return error(KEYS_MOVED);
         }
         let missed = self.missed.or(matches!(end.layout, Layout::Partial).then_some(Failure::NoLeader));
-        // Nil from `RANDOMKEY` would say that all groups are empty. A key has decided the merge already.
+        // Nil from `RANDOMKEY` would claim that all groups are empty. If a key was found, the merge is
+        // already decided and `fail` does nothing.
         if let Some(why) = missed.filter(|_| !self.has_answer || self.op == Op::Randomkey) {
             self.fail(failure_text(why)[1..].trim_end());
         }

@@ -3,22 +3,24 @@
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// Replies of fewer bytes are copied together, longer ones are sent from where they are.
+/// Shorter replies are copied into one buffer. Longer ones are sent without a copy.
 pub(crate) const COPIED_BYTES_MAX: usize = 16 << 10;
-/// Parts of a batch's replies that are smaller than this share of them are copied too.
+/// A slice smaller than `1 / KEPT_SHARE` of its batch's replies is copied too.
 const KEPT_SHARE: usize = 8;
-/// Parts of one send: the kernel takes 1,024.
+/// The maximum number of buffers in one send. The kernel accepts 1,024.
 const PARTS_MAX: usize = 512;
-/// Bytes of one send, which is done when all of them are taken: the measure by which a slow reader is told from one that does not read.
+/// The maximum bytes of one send. A send completes only when all its bytes are taken, so this is the
+/// granularity at which a slow reader is distinguished from one that does not read.
 pub(crate) const SEND_BYTES_MAX: usize = 1 << 20;
 
 /// Replies that are made and not handed to the kernel.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
-    /// For each large value that is not yet complete (`stream`), what is sent before the rest of it. `parts` follow the last.
+    /// A *gap* is the place of a large value that is still being fetched (`stream`). For each gap, this has
+    /// the bytes to send before the rest of its value. `parts` follow the last gap.
     gaps: VecDeque<VecDeque<Bytes>>,
     parts: VecDeque<Bytes>,
-    /// Of the last send, for its capacity.
+    /// The vector of the last send, kept for its capacity.
     spare: Vec<Bytes>,
     /// Bytes that are sent after `parts`.
     small: Vec<u8>,
@@ -27,7 +29,8 @@ pub(crate) struct Outbox {
 
 impl Outbox {
     pub fn push(&mut self, whole: &Bytes, start: usize, end: usize) {
-        // A part keeps the whole in memory: that must not be much more than what counts as unsent.
+        // A slice keeps the whole buffer in memory, which must not be much larger than the bytes that count
+        // as unsent.
         if end - start < COPIED_BYTES_MAX || (end - start) * KEPT_SHARE < whole.len() {
             return self.push_small(&whole[start..end]);
         }
@@ -56,7 +59,7 @@ impl Outbox {
         self.bytes += bytes.len() as u64;
         self.gaps[0].push_back(bytes);
     }
-    /// `weight` is the one that the first gap was opened with.
+    /// Closes the first gap. `weight` must be the value that it was opened with.
     pub fn close_gap(&mut self, weight: u64) {
         self.bytes -= weight;
         let before = self.gaps.pop_front().expect("there is a gap");
@@ -80,7 +83,7 @@ impl Outbox {
     pub fn clear(&mut self) {
         *self = Outbox::default();
     }
-    /// What one send may carry.
+    /// Removes and returns as much as one send may carry.
     pub fn take(&mut self) -> Vec<Bytes> {
         self.close_small();
         let mut parts = std::mem::take(&mut self.spare);

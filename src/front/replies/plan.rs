@@ -1,4 +1,8 @@
-//! What take and reply tell each other: a plan down the ring, numbers back.
+//! The interface between a front end's two agents: `Take`, which parses commands, and `Reply`, which sends
+//! replies.
+//!
+//! `Take` sends *plans* through a ring. They say where each connection's next replies come from. `Reply`
+//! reports its progress through shared counters.
 
 use super::merge::End;
 use super::receivers::Receivers;
@@ -12,10 +16,10 @@ use quorate_runtime::io::Fd;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The next thing that one connection is to be sent, or that happens to it. Plans of a connection are in its order.
+/// A plan for one connection. The plans of a connection are in the order of its commands.
 #[derive(Debug)]
 pub struct Planned {
-    /// The connection's place in both agents' tables. Used anew only after `Flow::is_gone`.
+    /// The connection's index in both agents' tables. It is reused only after `Flow::is_gone`.
     pub conn_id: u32,
     /// What to send or do.
     pub plan: Plan,
@@ -44,7 +48,7 @@ pub enum Plan {
     Read(Range),
     /// Nothing more will come: close the socket when everything before is answered and sent.
     Close,
-    /// As `Close`, without sending what is unsent: its reader does not read.
+    /// Like `Close`, but drops the unsent replies, because the client does not read.
     Abandon,
     /// A command that spans groups begins or ends. The ranges in between are its parts.
     Span(SpanPlan),
@@ -52,7 +56,7 @@ pub enum Plan {
     Internal(InternalPlan),
 }
 
-/// Where such a command is, and what it is for.
+/// The position of an internal command in its batch, and its purpose.
 #[derive(Clone, Copy, Debug)]
 pub struct InternalPlan {
     pub(crate) kind: Kind,
@@ -64,19 +68,22 @@ pub struct InternalPlan {
 pub(crate) enum Purpose {
     /// A chunk of an upload. It counts as a command of the connection.
     Chunk,
-    /// These two belong to `stream`, and do not count.
+    /// `Fetch` and `Hold` read and retain a large value for `stream`. They do not count as commands of the
+    /// connection.
     Fetch,
     Hold,
     /// Tells the other nodes that a blocked client still waits or has given up. It does not count either.
     Notice,
     /// Tells a cache which keys a stale read has used. It does not count.
     Use,
-    /// Nor do these two of `contention`, whose replies go to `Settled::peeked`.
+    /// `Awaited` and `Overtaking` are the questions of `contention`. They do not count either, and their
+    /// replies go to `Settled::peeked`.
     Awaited,
     Overtaking,
 }
 
-/// The beginning or the end of a command that spans groups.
+/// A marker between the ranges of a connection, such as the beginning or the end of a command that spans
+/// groups.
 #[derive(Debug)]
 pub struct SpanPlan(pub(crate) Boundary);
 
@@ -87,13 +94,14 @@ pub(crate) enum Boundary {
         needs_every_group: bool,
     },
     End(Box<End>),
-    /// The next range is one command of `blocking`. Only an attempt's reply can reach the client.
+    /// The next range is a probe that `blocking` sends for a blocked command. Its reply can reach the client
+    /// only if it is an attempt, that is, the command itself.
     Probe {
         is_attempt: bool,
     },
     /// The next range changes users, in the write batch with this number. Its reply waits until all leases on the old users have ended.
     Delay(u64),
-    /// Later replies wait until the number has reached the value.
+    /// Later replies wait until the counter has reached the value.
     Until(SharedCounter, u64),
     /// The first command of the next range publishes.
     Receivers(Box<Receivers>),
@@ -115,24 +123,24 @@ impl SpanPlan {
     }
 }
 
-/// Commands of one connection that stand side by side in a batch.
+/// Consecutive commands of one connection in a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Range {
     /// The write batch's sequence, or the read batch's id.
     pub batch: u64,
-    /// Place of the first within the batch.
+    /// The position of the first command within the batch.
     pub first: u32,
     /// The number of commands.
     pub count: u32,
     /// How many of them write.
     pub writes: u32,
-    /// The group in whose outcomes they count.
+    /// The group in whose statistics they count.
     pub group: GroupId,
     /// The client has said that it wants no replies to them (CLIENT REPLY).
     pub silent: bool,
 }
 
-/// What reply tells take about one connection.
+/// What `Reply` reports to `Take` about one connection.
 #[derive(Debug, Default)]
 pub struct Flow {
     answered: AtomicU64,
@@ -149,12 +157,14 @@ pub struct Flow {
     streams: Mutex<Streams>,
     /// The first error for a chunk, and `answered` before that chunk.
     chunk_error: Mutex<Option<(u64, ChunkError)>>,
-    /// Set before `answered` covers the probe.
+    /// The outcome of the last probe, if the client does not get it. It is set before `answered` covers the
+    /// probe.
     dropped: Mutex<Option<Dropped>>,
 }
 
 impl Flow {
-    /// How many commands of the connection are answered: as replies are made in order, the first so many.
+    /// How many commands of the connection are answered. Replies are made in order, so these are its first
+    /// commands.
     pub(crate) fn answered(&self) -> u64 {
         self.answered.load(Ordering::Acquire)
     }
@@ -170,7 +180,7 @@ impl Flow {
     pub(crate) fn is_broken(&self) -> bool {
         self.broken.load(Ordering::Relaxed)
     }
-    /// The socket is closed and the seat free.
+    /// The socket is closed, and the connection's index is free.
     pub(crate) fn is_gone(&self) -> bool {
         self.gone.load(Ordering::Acquire)
     }
@@ -229,7 +239,7 @@ impl Flow {
     }
 }
 
-/// What reply tells take about all connections. Clones name the same numbers.
+/// What `Reply` reports to `Take` about all connections. Clones share the same counters.
 #[derive(Clone, Debug, Default)]
 pub struct Settled {
     /// Every write batch up to this sequence is answered.
@@ -240,22 +250,23 @@ pub struct Settled {
     pub unsent: SharedCounter,
     /// How many connections have broken (`Flow::is_broken`) since the start.
     pub broken: SharedCounter,
-    /// From take: 1 while the node is cut off from a quorum, so that errors can say so.
+    /// Set by `Take`: 1 while the node is cut off from a quorum, so that errors can say so.
     pub(crate) cut_off: SharedCounter,
-    /// From take: where errors and bytes are counted.
+    /// Set by `Take`: where errors and bytes are counted.
     pub(crate) statistics: Arc<std::sync::OnceLock<Arc<crate::shared::statistics::Statistics>>>,
-    /// Batches that were answered before one with a lower number. No more than are in flight.
+    /// The batches that were answered before one with a lower number. The batches in flight bound its length.
     pub(crate) early: Arc<Mailbox<(Kind, u64)>>,
-    /// Seats that have large values to be fetched. No more than are open.
+    /// The connections that have large values to be fetched. The open connections bound its length.
     pub(crate) streaming: Arc<Mailbox<u32>>,
-    /// Replies for `contention`. No more than commands were in flight.
+    /// The replies for `contention`. The commands in flight bound its length.
     pub(crate) peeked: Arc<Mailbox<(Purpose, Bytes)>>,
 }
 
-/// What reply has left until take collects it.
+/// Values that `Reply` leaves for `Take` to collect.
 #[derive(Debug)]
 pub(crate) struct Mailbox<T> {
-    /// Spares take the lock while it is empty. Both agents run on one thread, so nobody waits for it.
+    /// Lets `Take` skip the lock while the mailbox is empty. Both agents run on one thread, so nobody waits
+    /// for the lock.
     has_any: AtomicBool,
     items: Mutex<Vec<T>>,
 }

@@ -14,7 +14,8 @@ pub(crate) enum Receivers {
 }
 
 impl Receivers {
-    /// The store's reply with the counts. `None` if it stays as it is, like that of a transaction which has not run.
+    /// Returns the store's reply with the counts inserted. `None` if the reply needs no change, like that of
+    /// a transaction which has not run.
     pub fn insert(&self, reply: &[u8]) -> Option<Vec<u8>> {
         let integer = |count: usize| format!(":{count}\r\n").into_bytes();
         let counts = match self {

@@ -18,7 +18,7 @@ use quorate_resp::glob::literal_prefix;
 const GROUPS_MAX: usize = 32;
 const COUNT_DEFAULT: u64 = 10;
 
-/// The cursor that continues in `group` at its own cursor `within`.
+/// The cursor that continues in `group`, at that group's cursor `within`.
 pub(crate) fn cursor(group: GroupId, within: u32) -> u64 {
     u64::from(group.0 - GROUP_ONE.0) << 32 | u64::from(within)
 }
@@ -37,12 +37,13 @@ pub(crate) fn is_for_group_one(routes: &Routes, cursor: &[u8], is_queued: bool) 
     }
 }
 
-/// An option of `SCAN` as the store reads them: in pairs, of which the last of a name counts.
+/// Finds an option of `SCAN` as the store does: options come in pairs, and the last of a repeated option
+/// wins.
 fn option<'a>(args: Args<'a>, name: &str) -> Option<&'a [u8]> {
     (2..args.len() - 1).step_by(2).rfind(|at| args.is(*at, name)).map(|at| args.at(at + 1))
 }
 
-/// What all keys begin with that a command on every group can concern.
+/// The common prefix of all keys that a `KEYS` or `SCAN` can return. It is empty for other commands.
 pub(crate) fn prefix(op: Op, args: Args) -> Vec<u8> {
     match op {
         Op::Keys => literal_prefix(args.at(1)),
@@ -68,7 +69,7 @@ pub(crate) struct Step {
     pub from: GroupId,
     /// The groups to ask. The reply includes each one's keys if all before it are finished.
     pub groups: Vec<GroupId>,
-    /// The own cursor of the first group. The others begin at 0.
+    /// The cursor within the first group. The others begin at 0.
     pub within: u32,
     /// The cursor after all of them are finished; 0 at the end of the scan.
     pub after: u64,

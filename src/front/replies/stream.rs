@@ -1,10 +1,12 @@
 //! Sends large values to clients, with bounded memory.
 //!
-//! The store replies with a reference to a large value (`resp::blob`). `Reply` leaves a gap for it in the connection's outbox and lists
-//! it in [`Streams`]. `Take` fetches the first gap's bytes, a piece at a time and as fast as the client reads. A fetch is an ordinary
-//! batch, so it works for any group, and is verified like any reply. Chunks never change, so the client gets one version of the value.
+//! The store replies with a reference to a large value (`resp::blob`). `Reply` leaves a gap for it in the
+//! connection's outbox and lists it in [`Streams`]. `Take` fetches the first gap's bytes, a part at a time
+//! and as fast as the client reads. A fetch is an ordinary batch, so it works for any group, and is verified
+//! like any reply. Chunks never change, so the client gets one version of the value.
 //!
-//! The chunks of a replaced value stay for a few seconds. If the client takes longer, `Take` renews a hold on them through the log.
+//! The chunks of a replaced value stay for a few seconds. If the client takes longer, `Take` renews a *hold*
+//! on them through the log, which keeps them from being freed.
 
 use super::outbox::Outbox;
 use super::plan::Flow;
@@ -40,7 +42,8 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    /// The memory of it and its gap. It counts as unsent, which limits the values that a connection can have waiting.
+    /// The approximate memory of this source and its gap. It counts as unsent, which limits the values that a
+    /// connection can have waiting.
     fn weight(&self) -> u64 {
         self.window.len() as u64 + 128
     }
@@ -85,7 +88,8 @@ fn find_large(replies: &[u8]) -> Option<(Range<usize>, Source)> {
 }
 
 impl Streams {
-    /// Takes the reply to the fetch in flight. `may_retry` says that an error may pass. Returns false if the value is cut off for good.
+    /// Handles the reply to the fetch in flight. `may_retry` means that an error may be transient. Returns
+    /// false if a partly sent value cannot be completed.
     pub fn fetched(&mut self, outbox: &mut Outbox, reply: Bytes, may_retry: bool) -> bool {
         let (Some(wanted), Some(source)) = (self.fetching.take(), self.values.front()) else { return true };
         let (len, header) = (source.window().len, format!("={wanted}\r\n"));
@@ -94,7 +98,7 @@ impl Streams {
                 outbox.fill_gap(format!("${len}\r\n").into());
             }
             self.delivered += wanted;
-            // The last piece brings its line end.
+            // Keep the line end only after the value's last part.
             outbox
                 .fill_gap(reply.slice(header.len()..reply.len() - if self.delivered < len { 2 } else { 0 }));
             self.failures = 0;

@@ -16,7 +16,7 @@ use std::sync::Arc;
 pub(crate) struct Tally(SortedMap<GroupId, Arc<Served>>);
 
 impl Tally {
-    /// Counts the replies to a range.
+    /// Counts the replies to a range: consecutive commands of one connection in a batch.
     #[inline]
     pub fn count(&mut self, outcomes: &Outcomes, outcome: &Outcome, range: &Range) {
         if let Outcome::Replies(replies, ends) = outcome {
@@ -75,7 +75,7 @@ pub struct NativeTally {
 }
 
 impl NativeTally {
-    /// It counts among the outcomes of this node's clients.
+    /// Creates a tally that adds to the outcomes of this node's clients.
     pub fn new(front_ends: FrontEnds) -> NativeTally {
         NativeTally { front_ends, tally: Tally::default() }
     }

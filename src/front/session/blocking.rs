@@ -1,13 +1,15 @@
-//! Commands that wait: blocking pops, and the `BLOCK` option of stream and model reads. The store never waits. It replies nil, and the
-//! front end asks again.
+//! Commands that wait: blocking pops, and the `BLOCK` option of stream and model reads. The store never
+//! waits. It replies nil, and the front end asks again.
 //!
-//! A blocking command stays at the head of the connection's input while the front end sends *probes* for it. An *attempt* is the command
-//! itself, and `order` drops its reply if that is nil or a failure. A `PEEK` is a read that tells whether an attempt is worth a log entry.
-//! Between probes the connection is parked (`waiters`) until this node's replica changes one of its keys and, for a pop,
-//! until it is its turn (`hub::Queues`). Without a replica it polls.
+//! A blocking command stays at the front of the connection's input while the front end sends *probes* for it.
+//! An *attempt* is the command itself, and `order` drops its reply if that is nil or a failure. A `PEEK` is a
+//! read that tells whether an attempt is worth a log entry. Between probes the connection is parked
+//! (`waiters`) until this node's replica changes one of its keys. A pop also waits until the key's queue
+//! *calls* it because it is its turn (`hub::Queues`). Without a replica the connection polls.
 //!
-//! An attempt that takes elements away is wrapped in `ONCE`. If its outcome is unknown, as after a change of leader, it is repeated under
-//! the same name, and the store returns the elements that the first one took.
+//! An attempt that takes elements away is wrapped in `ONCE`, which *names* it by a client id and a sequence
+//! number. If its outcome is unknown, as after a change of leader, it is repeated under the same name, and
+//! the store returns the elements that the first attempt took.
 
 use super::groups::Handle;
 use super::{CommandCounts, Refusal, Replies, Session, SessionContext, Stop, Taken};
@@ -38,7 +40,7 @@ const POLL_MAX: Duration = Duration::from_millis(50);
 const RECHECK: Duration = Duration::from_secs(1);
 /// After probes have failed for this long, the client gets the error.
 const FAILING_MAX: Duration = Duration::from_secs(10);
-/// A longer timeout has no limit.
+/// A timeout of at least this length counts as unlimited.
 const TIMEOUT_MS_MAX: u64 = 1 << 40;
 /// A connection's client id for `ONCE` changes this often, well before the store would refuse it as too old.
 const CLIENT_ID_MS: u64 = 5 * 60 * 1000;
@@ -57,37 +59,41 @@ enum Step {
 #[derive(Debug)]
 pub(crate) struct Blocked {
     until: Option<Instant>,
-    /// The end of the connection's client ids, and its hash.
+    /// The suffix of the connection's client ids. `connection` is its hash.
     origin: String,
     connection: u64,
     /// The group of the last attempt, if it pops.
     popped_group: Option<Destination>,
-    /// The probe whose outcome has not been looked at, and the connection's `planned` after it.
+    /// The probe whose outcome is not yet processed, and the connection's `planned` count after it.
     probe: Option<(Step, u64)>,
     /// The probe to send without waiting.
     next: Option<Step>,
     has_probed: bool,
     /// An attempt has found nothing.
     has_waited: bool,
-    /// This node's replica has not reported its last attempt, so it cannot rely on being called.
+    /// This node's replica has not reported the last attempt, so the client cannot rely on being called, and
+    /// polls.
     is_polling: bool,
-    /// The last probe was sent because of a change or a call, and not because of the time.
+    /// The last probe was triggered by a change or a call, and not by a timer.
     was_woken: bool,
     /// The last `PEEK` has found something.
     has_seen: bool,
-    /// The last ids of a consumer's streams when they had nothing new. `XGROUP SETID` leaves them, and so wakes nobody, as in Redis.
+    /// The last ids of a consumer's streams when they had nothing new. `XGROUP SETID` does not change them,
+    /// and so wakes nobody, as in Redis.
     known_ids: Option<Bytes>,
-    /// `PEEK_ENTRIES`, until the store turns out not to know it.
+    /// `PEEK_ENTRIES`, or `PEEK_GROUP` once the store turns out not to support that.
     stream_question: &'static [u8],
     renew_at: Instant,
     pause: Duration,
     retry_at: Instant,
     /// Since when all probes have failed, and why the last one did.
     failing: Option<(Instant, Failure)>,
-    /// Whether it has a `$`, and the last id of each stream when it began, separated by spaces.
+    /// Whether the command has a `$`. `ids` then has the last id of each stream when the command began,
+    /// separated by spaces.
     needs_ids: bool,
     ids: Option<Bytes>,
-    /// Whether attempts are wrapped in `ONCE`, and the time in the client id and the sequence of the current one.
+    /// Whether attempts are wrapped in `ONCE`. `name` has the time in the client id and the sequence number
+    /// of the current attempt.
     is_named: bool,
     name: Option<(Stamp, u64)>,
     /// An attempt may have taken effect.
@@ -175,7 +181,7 @@ impl Blocked {
         }
     }
 
-    /// Takes the outcome of a probe. Fails with the client's reply if the command ends.
+    /// Processes the outcome of a probe. If the command ends, the error is the client's reply.
     fn learn(
         &mut self,
         context: &mut SessionContext,
@@ -273,7 +279,8 @@ impl Blocked {
         failure_text(if self.is_uncertain { Failure::Indeterminate } else { why }).into()
     }
 
-    /// Tells the queues that a pop has found nothing, where the log does not give it a place.
+    /// Tells the queues that a pop has found nothing, in the cases in which the log does not give it a place
+    /// in them.
     fn keep_place(&self, context: &SessionContext, op: Op, args: Args) {
         // The replica may have seen a push since the attempt, so only a client that polls reports the keys as empty.
         let notice =
@@ -283,7 +290,7 @@ impl Blocked {
         }
     }
 
-    /// The probe to send now. Fails with the time at which to ask again.
+    /// The probe to send now. If none is due, the error is the time at which to ask again.
     fn step_after_pause(
         &mut self,
         context: &mut SessionContext,
@@ -323,7 +330,7 @@ impl Blocked {
 }
 
 impl Session {
-    /// Whether its next command is a blocking one or `WAIT`, for which the client chooses the timeout.
+    /// Whether the next command is a blocking one or `WAIT`, for which the client chooses the timeout.
     pub(crate) fn waits_without_limit(&self) -> bool {
         self.current.blocked.is_some() || self.in_flight.written.since.is_some()
     }
@@ -339,8 +346,9 @@ impl Session {
         counts: &CommandCounts,
     ) -> Option<Taken> {
         let wait = timeout_ms(op, args);
-        // A probe must be alone in its range. And a long aggregation follows the entry that closes the round, so a model's read within
-        // that entry would miss the connection's own push.
+        // Wait for the earlier commands. A probe must be alone in its reply plan. Also, a long aggregation
+        // runs after the entry that closes the round, so a model's read within that entry would miss the
+        // connection's own push.
         if counts.answered < self.in_flight.sequence.last() && (wait.is_some() || op.group() == Group::Model)
         {
             return Some(Taken::Not(Stop::Waiting));
@@ -371,7 +379,8 @@ impl Session {
         Some(self.taken(context, outcome))
     }
 
-    /// The next probe, or `None` while the connection is parked. Fails with the client's reply if the command ends.
+    /// The next probe, or `None` while the connection is parked. If the command ends, the error is the
+    /// client's reply.
     fn next_step(
         &mut self,
         context: &mut SessionContext,
@@ -391,7 +400,7 @@ impl Session {
             let is_notified = has_replica && !blocked.is_polling && blocked.failing.is_none();
             blocked.retry_at = now.after(if is_notified { RECHECK } else { blocked.pause });
         }
-        // After a resize, it must queue up in the key's new group.
+        // After a resize, the client must queue again in the key's new group.
         let group = context.groups[handle].id.group();
         if blocked.popped_group.take_if(|old| old.group() != group).is_some() {
             context.front_ends.hub().queues().end(blocked.connection);
@@ -406,7 +415,7 @@ impl Session {
         {
             return Err(blocked.error(Failure::NoLeader));
         }
-        // Elements that an attempt has taken are worth more than a punctual timeout.
+        // Do not time out while an attempt may have taken elements, which would be lost.
         let until = blocked.until.filter(|_| !blocked.is_uncertain);
         // No event tells a consumer that its stream was flushed or replaced, so it looks once more before it times out.
         if op == Op::Xreadgroup
@@ -541,7 +550,7 @@ impl Session {
         context.waiters.remove((context.front_ends.hub(), context.shard), self.conn_id);
         context.front_ends.hub().queues().end(blocked.connection);
         if !is_served && may_plan {
-            // Without it, the other nodes wait for this client once, until their deadline.
+            // Without this notice, the other nodes wait for this client once, until their deadline.
             blocked.announce(context, Status::Done);
         }
     }

@@ -44,7 +44,7 @@ pub(crate) struct RemoteWaiters {
     pub has_groups: bool,
     routes_version: Option<u64>,
     groups: SortedMap<GroupId, Awaited>,
-    /// By `Contention::first`, how often this front end's commands have overtaken that client.
+    /// How often this front end's commands have overtaken each blocked client, by `Contention::first`.
     losses: SortedMap<u64, u32>,
 }
 
@@ -52,21 +52,23 @@ pub(crate) struct RemoteWaiters {
 struct Awaited {
     keys: SortedSet<u64>,
     list_at: Instant,
-    /// The store's time when a client last missed its turn. Its node may be gone, so only those count that were renewed since.
+    /// The store's time when a blocked client last missed its turn. Its node may be gone, so only clients
+    /// whose wait was renewed since then count.
     missed_at: u64,
 }
 
-/// What a pipeline has found out.
+/// What a pipeline has learned about the blocked clients of its keys.
 #[derive(Debug, Default)]
 pub(crate) struct Inquiry {
-    /// The queues that have nothing for an earlier client, and whether they have such a client.
+    /// The queues that have no element for an earlier client, and whether each has such a client.
     settled: SortedMap<QueueId, bool>,
     /// The store's time at the first answer. Clients that block later do not count.
     began: Option<u64>,
     ask_at: Option<Instant>,
     give_up_at: Option<Instant>,
     has_paused: bool,
-    /// The last question, if its clients go on waiting. It is repeated in the command's batch, to see whether that overtakes them.
+    /// The last question, if its clients are still waiting. It is repeated in the command's batch, to see
+    /// whether the command overtakes them.
     repeat: Option<Box<Question>>,
 }
 
@@ -76,7 +78,7 @@ impl Inquiry {
     }
 }
 
-/// A `PEEK_CONTENTION`.
+/// A `PEEK_CONTENTION` request, which asks whether a blocked client could take an element from some queues.
 #[derive(Debug)]
 pub(crate) struct Question {
     group: GroupId,
@@ -106,7 +108,7 @@ impl Question {
 }
 
 impl SessionContext {
-    /// Follows the routes, and takes the answers that nobody has waited for.
+    /// Adopts new routes, and processes the answers to the `PEEK`s that were added to other batches.
     #[inline]
     pub(crate) fn refresh_remote_waiters(&mut self, settled: &Settled) {
         let (remote, version) = (&mut self.remote_waiters, self.groups.version());
@@ -161,7 +163,7 @@ impl SessionContext {
     fn peek_in_batch(&mut self, group: GroupId, purpose: Purpose, args: &[&[u8]]) {
         let reply = SMALL_BYTES + if purpose == Purpose::Awaited { LISTED_BYTES_MAX } else { 0 };
         let handle = self.groups.select(group);
-        // A later command asks again.
+        // If this cannot be sent, a later command asks again.
         let _is_sent = self.send_internal(handle, BatchKind::Write, purpose, Cost { growth: 0, reply }, args);
     }
 }
@@ -216,7 +218,7 @@ impl Session {
         Stop::Blocked
     }
 
-    /// `None` if the group takes no question now.
+    /// Sends a question to the store. Returns `None` if the group refuses it.
     fn ask_store(
         &mut self,
         context: &mut SessionContext,
@@ -235,7 +237,8 @@ impl Session {
         }
     }
 
-    /// Takes the answer to the open question. Returns false while there is none. After a failure the command goes ahead.
+    /// Processes the answer to the open question. Returns false while there is none. After a failure the
+    /// command goes ahead.
     #[inline(never)]
     pub(crate) fn take_contention(&mut self, context: &mut SessionContext, answered: u64) -> bool {
         let Some((_, question)) = self.fairness.question.take_if(|(at, _)| *at <= answered) else {

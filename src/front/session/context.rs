@@ -1,12 +1,16 @@
-//! [`SessionContext`]: what the connections of one front end share.
+//! [`SessionContext`]: the state that the connections of one front end share, and the place where their sessions leave their output.
+//!
+//! That output is batches for the groups, and *plans*, which tell the `Reply` agent where each connection's
+//! next replies come from.
 
 use super::*;
 use crate::shared::hub::Notifications;
 
-/// Who a connection says it is: what CLIENT LIST shows. Kept apart from the session, for any connection may ask about all.
+/// What `CLIENT LIST` shows about a connection. It is kept outside the session, because any connection may
+/// ask about all others.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Identity {
-    /// Rises by one a connection.
+    /// The client id, which increases with each connection.
     pub id: u64,
     pub peer: String,
     pub local: String,
@@ -14,7 +18,7 @@ pub(crate) struct Identity {
     pub library: Vec<u8>,
     pub library_version: Vec<u8>,
     pub since: Instant,
-    /// When it last said something, and what its last command was.
+    /// When the client last sent a command. `command` is that command's name.
     pub active: Instant,
     pub command: &'static str,
     pub version: Version,
@@ -29,7 +33,7 @@ pub(crate) struct Identity {
     pub account: Option<Arc<Account>>,
 }
 
-/// What take has counted since the start.
+/// The front end's statistics since it started.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Counters {
     pub connections: u64,
@@ -53,7 +57,7 @@ pub(crate) struct Counters {
     pub authentications_failed: u64,
 }
 
-/// What all sessions of a take share: what they read, and where they leave their work.
+/// The settings and state that all sessions of a front end read, and the queues that they write.
 pub(crate) struct SessionContext {
     pub options: Options,
     /// The hash of `Options::password`.
@@ -63,13 +67,13 @@ pub(crate) struct SessionContext {
     pub shard: u8,
     pub front_ends: FrontEnds,
     pub groups: Groups,
-    /// The identity of each open connection, indexed by seat number.
+    /// The identity of each open connection, by connection index.
     pub directory: Vec<Option<Identity>>,
     pub counters: Counters,
     pub now: Instant,
     pub clock: Stamp,
     pub started: Instant,
-    /// Whether the node is loading its data. Commands for the store go by their own group instead.
+    /// Whether the node is loading its data. Commands for the store check their own group's state instead.
     pub loading: bool,
     pub draining: bool,
     pub is_removed: bool,
@@ -79,17 +83,18 @@ pub(crate) struct SessionContext {
     pub(super) pause: Option<pause::Pause>,
     /// Bytes that are made and unsent, of all connections.
     pub unsent: u64,
-    /// How many plans and demands the rings take.
+    /// The free space in the ring of plans. `request_space` is that for batches.
     pub plans_space: usize,
     pub request_space: usize,
-    /// Plans of the session that runs. Handed on before `requests`, so that reply knows of a batch before its answer can come.
+    /// The plans of the running session. They are passed on before `requests`, so that `Reply` knows of a
+    /// batch before its answer can come.
     pub plans: Vec<Plan>,
     /// Batches that were closed because they are full.
     pub requests: Vec<crate::batching::contents::Outbound>,
     /// Local replies that are not yet a plan, and how many commands they answer.
     pub replies: Vec<u8>,
     pub replied: u32,
-    /// Bytes of local replies that the run has composed, whether anybody is to see them or not.
+    /// The bytes of local replies that the run has composed, including suppressed ones.
     pub composed: usize,
     /// Bytes that all connections have queued since MULTI.
     pub queued_bytes: SharedCounter,
@@ -104,7 +109,7 @@ pub(crate) struct SessionContext {
     pub subscribers: Subscribers,
     pub waiters: Waiters,
     pub remote_waiters: RemoteWaiters,
-    /// Numbers the named attempts of blocking commands.
+    /// The counter from which blocking commands take their `ONCE` sequence numbers.
     pub attempts: u64,
     pub(super) uses: uses::Uses,
 }
@@ -157,7 +162,7 @@ impl SessionContext {
             uses: Default::default(),
         }
     }
-    /// Why a group does not take this command now.
+    /// The error for a command that the group cannot accept now, if any.
     #[inline(always)]
     pub fn refusal(&self, handle: Handle, command: &Command, op: Op) -> Option<Cow<'static, str>> {
         let group = &self.groups[handle];
@@ -198,13 +203,15 @@ impl SessionContext {
             is_part: false,
         }
     }
-    /// Whether one more command, which may close a batch, can be handed on.
+    /// Whether the rings have space for one more command, which may close a batch.
     #[inline]
     pub fn has_space(&self) -> bool {
-        // Two demands are kept for the batches that are still being gathered, two more for those that one command can close.
+        // Reserve space for two batches that are still being gathered, and for two more that one command can
+        // close.
         self.plans.len() + 3 <= self.plans_space && self.requests.len() + 4 <= self.request_space
     }
-    /// Counts a look at every group like a long reply, so that a run ends after a few such commands.
+    /// Counts a visit of every group as if it were a long reply, so that a run ends after a few such
+    /// commands.
     pub fn count_groups_as_work(&mut self) {
         self.composed += 32 * self.groups.routes().map_or(0, |routes| routes.groups.len() - 1);
     }
@@ -216,7 +223,7 @@ impl SessionContext {
             self.plans.push(Plan::Local { bytes, count: std::mem::take(&mut self.replied) });
         }
     }
-    /// Closes a batch if it is too full for so many bytes of commands, with replies of so many.
+    /// Closes the open batch if it has no space for `bytes` of commands with `reply` bytes of replies.
     #[inline]
     pub(super) fn make_space(
         &mut self,
@@ -230,7 +237,7 @@ impl SessionContext {
         }
         Ok(())
     }
-    /// Closes the read batch unless it has this mode, and searches or none as wanted.
+    /// Closes the open read batch unless it matches `wanted`: the read mode, and whether it holds searches.
     #[inline(always)]
     pub(super) fn select_read_batch(
         &mut self,
@@ -246,7 +253,7 @@ impl SessionContext {
             .switch_read_mode(handle, mode, is_search, self.now, &mut self.requests)
             .map_err(Refusal::Wait)
     }
-    /// Adds a command of the front end's own to a batch, and plans its reply.
+    /// Adds a command that the front end has generated to a batch, and plans its reply.
     pub fn send_internal(
         &mut self,
         handle: Handle,
@@ -292,7 +299,7 @@ impl SessionContext {
         // A value from `CONFIG SET` takes precedence.
         self.front_ends.hub().change(|interests| _ = interests.notifications.get_or_insert(flags));
     }
-    /// Reads what others publish.
+    /// Reads the state that other agents and threads publish.
     pub fn refresh(&mut self, settled: &Settled) {
         if self.groups.refresh(self.now, settled) {
             self.follow_resize();
@@ -314,7 +321,7 @@ impl SessionContext {
 }
 
 impl SessionContext {
-    /// Connections that have logged in stay so.
+    /// Applies reloaded settings. Connections that have logged in stay logged in.
     pub fn reload(&mut self, new: Options) {
         self.secret = new.password.as_ref().map(|password| hash_password(password.as_bytes()));
         self.options = Options {

@@ -1,4 +1,4 @@
-//! The errors for input that is no valid command.
+//! The errors for input that is not a valid command.
 
 use crate::arguments::Args;
 use quorate_resp::parse::{self, Limits};
@@ -44,7 +44,7 @@ pub(super) fn unknown(args: Args) -> String {
     format!("ERR unknown command '{name}', with args beginning with: {quoted}")
 }
 
-/// Redis's text. A subcommand is named `client|id`.
+/// Redis's error for a wrong number of arguments. A subcommand is named like `client|id`.
 #[cold]
 pub(crate) fn wrong_number(name: &str) -> String {
     format!("ERR wrong number of arguments for '{name}' command")

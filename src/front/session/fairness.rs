@@ -1,11 +1,14 @@
-//! Holds back a command that could take an element from a client that already waits for it (`hub::Queues`).
+//! Holds back a command that could take an element from a blocked client that already waits for it
+//! (`hub::Queues`).
 //!
-//! Such a command first waits for the connection's own pushes, so that the node knows of their elements, and then for the clients that
-//! those have called. Pushes, reads and commands on other keys never wait. A pipeline gives way only to those who waited before it
-//! came, so it does not slow down to the pace of its consumers.
+//! Such a command first waits for the connection's own pushes, so that the node knows of their elements, and
+//! then for the clients that those pushes have woken. Pushes, reads and commands on other keys never wait. A
+//! pipeline gives way only to clients that blocked before it arrived, so it does not slow down to the pace of
+//! its consumers.
 //!
-//! A pop that is already on its way can overtake a blocked client. Until that client is served, commands that take from its key pause for 2
-//! ms, doubling with each loss up to 256 ms. Blocking pops pause from the fourth loss on.
+//! A pop that is already in flight can overtake a blocked client, which counts as a *loss* for that client.
+//! Until the client is served, commands that take from its key pause for 2 ms, doubling with each loss up to
+//! 256 ms. Blocking pops pause from the fourth loss on.
 
 use super::contention::{Inquiry, Question};
 use super::{CommandCounts, Session, SessionContext, Stop};
@@ -18,8 +21,9 @@ use quorate_resp::waiting::{ANY_KIND, hash, kind, stream_option};
 use quorate_resp::{Op, table};
 use std::time::Duration;
 
-/// A client that polls always has a pop on its way, which would get every element. So while a blocked client that was overtaken waits,
-/// commands that take from its key pause for 2 ms, doubling with each loss up to 2 to this power.
+/// A client that polls always has a pop in flight, which would get every element. So while a blocked client
+/// that was overtaken waits, commands that take from its key pause for 2 ms, doubling with each loss up to
+/// `2^PAUSE_DOUBLINGS_MAX` ms.
 const PAUSE_DOUBLINGS_MAX: u32 = 8;
 /// Busy consumers overtake each other now and then, so blocking pops pause only after more losses than this.
 const BLOCKING_LOSSES_MAX: u32 = 3;
@@ -34,7 +38,7 @@ pub(crate) struct Fairness {
     /// The connection's commands may have added something for blocked clients.
     has_pushed: bool,
     pipeline: Option<Box<Pipeline>>,
-    /// An unanswered question, and the connection's `planned` after it.
+    /// An unanswered question to the store (`contention`), and the connection's `planned` count after it.
     pub question: Option<(u64, Box<Question>)>,
 }
 
@@ -44,10 +48,10 @@ impl Fairness {
     }
 }
 
-/// Commands that came together.
+/// The state of a pipeline: commands that arrived together.
 #[derive(Debug, Default)]
 struct Pipeline {
-    /// `CommandCounts::planned` of the run that continues it.
+    /// The value that `CommandCounts::planned` has in the run that continues the pipeline.
     position: u64,
     ticket: u64,
     inquiry: Inquiry,
@@ -61,9 +65,9 @@ pub(crate) struct Effect {
     /// The queues that it may take from, with their keys.
     pub takes: SortedMap<QueueId, Vec<u8>>,
     pushes: bool,
-    /// It takes without blocking.
+    /// The command takes elements without blocking.
     pub is_polling: bool,
-    /// It follows unanswered commands of its connection.
+    /// The command follows unanswered commands of its connection.
     is_pipelined: bool,
 }
 
@@ -78,7 +82,7 @@ impl Effect {
         let is_plain_pop = matches!(op, Lpop | Rpop | Lmpop | Lmove | Rpoplpush | Zpopmin | Zpopmax | Zmpop)
             || op == Xreadgroup && stream_option("BLOCK", args.clone()).is_none();
         let is_pop = is_plain_pop || op.flags().has(Flags::BLOCKING);
-        // It takes from so many keys, and pushes to the one at this position.
+        // The command takes from its first `sources` keys, and pushes to the key at position `destination`.
         let (sources, destination) = match op {
             _ if op.is_read() => return,
             Lmove | Blmove | Rpoplpush | Brpoplpush | Rename | Renamenx => (1, Some(1)),
@@ -153,7 +157,7 @@ impl Session {
                 .hold_back(context, &effect, counts)
                 .or_else(|| self.give_way_remotely(context, &effect, counts)),
         };
-        // A `PEEK` may have taken the command's place in the rings.
+        // A `PEEK` may have used up the ring space that the command needs.
         let stop = stop.or((!context.has_space()).then_some(Stop::Full));
         match &mut self.fairness.pipeline {
             Some(pipeline) if stop.is_some() => pipeline.position = self.output.planned,

@@ -1,4 +1,7 @@
 //! Fetches the chunks of the large values that `replies::stream` sends.
+//!
+//! Each such value is a *gap* in the connection's outbox until it is fetched. A *hold* keeps its chunks from
+//! being freed meanwhile.
 
 use super::SessionContext;
 use super::groups::{FIRST, Handle};
@@ -11,16 +14,18 @@ use quorate_core::base::{GroupId, Instant, ReadMode};
 use quorate_resp::blob::{CHUNK_BYTES, GRACE_MS, HOLD_MS, Reference};
 use std::time::Duration;
 
-/// The bytes of one fetch. A connection has at most one in flight, and less than that ready to send when it asks for the next.
+/// The bytes of one fetch. A connection has at most one fetch in flight, and starts the next only when less
+/// than this is ready to send.
 const FETCH_BYTES: usize = 2 << 20;
 
-/// The same where the node is not a member, and the replies to a batch must fit a frame.
+/// The bytes of one fetch if the node is not a member of the group, so that the replies to a batch must fit a
+/// frame.
 const FORWARDED_FETCH_BYTES: usize = 1 << 20;
 
 /// How often the holds of a connection are renewed, beginning this long after its first gap.
 const HOLD_EVERY: Duration = Duration::from_secs(2);
 
-/// A fetch that fails is repeated after this time, and this often.
+/// The pause before a failed fetch is repeated.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 const _: () =
@@ -29,14 +34,14 @@ const _: () =
 /// The timers of a connection that has gaps.
 pub(crate) struct Fetcher {
     hold_at: Instant,
-    /// `Streams::failures` when it was last looked at, and when the next attempt may begin.
+    /// `Streams::failures` at the last check, and when the next attempt may begin.
     retry: (u32, Instant),
     /// A sum that changes while the client reads or writes, and when it last changed.
     progress: (u64, Instant),
 }
 
 pub(crate) enum Fetching {
-    /// Look again at this time at the latest.
+    /// Call `step` again by this time.
     Until(Instant),
     Done,
     /// Close the connection, for this reason.

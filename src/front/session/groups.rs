@@ -1,9 +1,10 @@
-//! [`Groups`]: the batches and accounts of the groups that one front end has used recently.
+//! [`Groups`]: the batches and the memory accounting of the groups that one front end has used recently.
 //!
-//! A group gets its state with its first command and loses it after an idle second. A turn visits only the groups that have gathered
-//! commands or answered batches, so idle groups cost nothing.
+//! A group gets its state with its first command and loses it after an idle second. A turn visits only the
+//! groups that have gathered commands or answered batches, so idle groups cost nothing.
 //!
-//! Batches are numbered over all groups, writes and reads separately. A batch gets its number with its first command.
+//! Batches are numbered over all groups, writes and reads separately. A batch gets its number with its first
+//! command, and *leaves* when it is submitted.
 
 use super::Stop;
 use crate::View;
@@ -30,11 +31,12 @@ use std::time::Duration;
 /// than 256, or 32 where the node is not a member. The difference is left to the admin endpoint.
 const MEMBER_BATCHES_MAX: usize = 240;
 const OTHER_BATCHES_MAX: usize = 28;
-/// The same for one front end's coordinator and one class: its single commands, and its batches.
+/// The limits on one front end's batches in flight to the coordinator of one class: for single commands, and
+/// for batched ones.
 const SINGLE_BATCHES_MAX: usize = 128;
 const CLASS_BATCHES_MAX: usize = 16;
-/// A batch for the coordinator costs two log entries in each partition. While another is in flight, it waits to have this many commands
-/// for each, but at most this long for each.
+/// A batch for the coordinator costs two log entries in each partition. So while another is in flight, it
+/// waits until it has this many commands per partition, but at most `LINGER_PER_PARTITION` per partition.
 const COMMANDS_PER_PARTITION: u32 = 32;
 const LINGER_PER_PARTITION: Duration = Duration::from_millis(2);
 const LINGER_PARTITIONS_MAX: usize = 16;
@@ -52,7 +54,8 @@ pub(crate) struct Handle(usize);
 /// The state of group 1, which is always kept.
 pub(crate) const FIRST: Handle = Handle(0);
 
-/// The open batches of a group or of a class's coordinator, its batches in flight, and its published numbers as of this turn.
+/// The open batches of a group or of a class's coordinator, its batches in flight, and its published counters
+/// as of this turn.
 pub(crate) struct Group {
     pub id: Destination,
     pub view: Arc<GroupView>,
@@ -63,17 +66,19 @@ pub(crate) struct Group {
     pub is_below_level: bool,
     pub is_repairing: bool,
     pub reads_in_log: bool,
-    /// Whether each connection gets read batches of its own, because a batch waits for all its cold values.
+    /// Whether each connection gets read batches of its own, because a batch waits until all its values are
+    /// read from disk.
     pub isolates_reads: bool,
     eviction: Eviction,
-    /// Whether it evicts by the use of keys, and may soon have to.
+    /// Whether the group's eviction policy depends on the use of keys, and it may soon have to evict.
     pub samples_reads: bool,
-    /// The first group of its class, if commands can span the partitions of that.
+    /// The first group of its class, if commands can span that class's partitions.
     pub class: Option<GroupId>,
-    /// Of the open write batch and read batch, if it had such a class when they began.
+    /// Which connection sent which commands of the open write batch and read batch. It is tracked if the
+    /// group had such a class when the batch began.
     contents: [Contents; 2],
     has_contents: [bool; 2],
-    /// If it stands for the coordinator, those partitions.
+    /// If this state stands for a class's coordinator, the partitions of that class.
     partitions: Vec<Arc<GroupView>>,
     /// The logical size of its store in bytes.
     pub memory: u64,
@@ -144,7 +149,8 @@ pub(crate) struct Groups {
     pending_bytes: u64,
     pending_reply: u64,
     turn: Turn,
-    /// The state that eviction examines next, and how many states were created since it last ran.
+    /// The index of the state that `evict` examines next. `created` counts the states that were created since
+    /// it last ran.
     hand: usize,
     created: usize,
 }
@@ -175,7 +181,8 @@ impl Group {
         }
     }
 
-    /// Call it after the answered batches are accounted for, so that growth is never counted too low.
+    /// Reads the group's published counters. Call it after the answered batches are accounted for, so that
+    /// growth is never counted too low.
     fn refresh(&mut self, turn: Turn, node: NodeState) {
         if !self.partitions.is_empty() {
             self.sum_up_partitions();
@@ -246,7 +253,8 @@ impl Group {
                 if coordination == Coordination::Batched { CLASS_BATCHES_MAX } else { SINGLE_BATCHES_MAX };
             return;
         }
-        // With one group and one front end, the replica holds the front end back through its ring instead.
+        // With one group and one front end there is no limit, because the replica's ring provides the
+        // backpressure.
         let whole = if self.view.is_member { MEMBER_BATCHES_MAX } else { OTHER_BATCHES_MAX };
         let is_alone = routes.groups.len() == 1 && routes.front_ends.count() == 1;
         self.batches_max = if is_alone { usize::MAX } else { (whole / routes.front_ends.count()).max(1) };
@@ -307,7 +315,7 @@ impl Groups {
         })
     }
 
-    /// The groups of `source`, now and later.
+    /// Creates the state for the groups of `source`, and follows its later changes.
     pub fn routed(source: Latest<Routes>, options: &Options) -> Groups {
         let mut first = Group::new(GROUP_ONE.into(), source.latest().groups[&GROUP_ONE].clone());
         first.reads_in_log |= options.reads_in_log;
@@ -356,7 +364,7 @@ impl Groups {
         let others = self.routes.iter().flat_map(|routes| routes.groups.values().skip(1));
         std::iter::once(&self[FIRST].view).chain(others)
     }
-    /// The same without the groups whose keys others own.
+    /// Like `views`, without the groups whose keys now belong to other groups.
     pub fn serving_views(&self) -> impl Iterator<Item = &Arc<GroupView>> {
         let routed = self
             .routes
@@ -386,7 +394,7 @@ impl Groups {
         self.states.len()
     }
 
-    // ---- a turn begins ------------------------------------------------------------------------------------------
+    // ---- The start of a turn ----
 
     /// Whether a write batch was answered since the last `refresh`.
     pub fn has_answered_writes(&self, settled: &Settled) -> bool {
@@ -398,7 +406,7 @@ impl Groups {
         self.turn.began.after(FRESH_FOR) < now
     }
 
-    /// Accounts for the answered batches, and adopts new routes. Returns whether there were any.
+    /// Accounts for the answered batches, and adopts new routes. Returns whether there were new routes.
     pub fn refresh(&mut self, now: Instant, settled: &Settled) -> bool {
         let version = if self.turn.number == 0 { 0 } else { self.version };
         self.turn = Turn { number: self.turn.number + 1, began: now };
@@ -490,7 +498,7 @@ impl Groups {
         }
     }
 
-    // ---- commands -----------------------------------------------------------------------------------------------
+    // ---- Adding commands ----
 
     #[inline]
     fn find(&self, id: Destination) -> Option<Handle> {
@@ -656,7 +664,8 @@ impl Groups {
         group.gather.demote(mark);
         group.contents[reads].end_at(group.gather.reads.count(), group.gather.reads.len());
         if group.gather.reads.count() == 0 {
-            // The number is free again unless another group has taken a later one. So an only group's numbers have no holes.
+            // The number is free again unless another group has taken a later one. So if there is only one
+            // group, its numbers have no gaps.
             group.numbers[reads] = 0;
             if self.numbered[reads] == id {
                 self.numbered[reads] -= 1;
@@ -665,7 +674,7 @@ impl Groups {
         (id, place)
     }
 
-    // ---- batches leave ------------------------------------------------------------------------------------------
+    // ---- Submitting batches ----
 
     /// Closes an open batch, if it holds anything.
     pub fn close(&mut self, handle: Handle, kind: Kind, now: Instant, requests: &mut Vec<Outbound>) {
@@ -693,7 +702,7 @@ impl Groups {
         self.open = open;
     }
 
-    /// Replaces the group's own number of a closed batch with the front end's.
+    /// Queues a closed batch in `requests`, and replaces the group's number for it with the front end's.
     #[inline]
     fn send(&mut self, handle: Handle, payload: Option<Demand>, requests: &mut Vec<Outbound>) {
         let Some(mut payload) = payload else { return };

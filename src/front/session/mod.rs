@@ -1,6 +1,7 @@
 //! [`Session`]: parses one connection's commands, and answers each or adds it to a batch.
 //!
-//! It does no I/O. [`Session::run`] gets the input, and leaves batches and planned replies on the [`SessionContext`].
+//! It does no I/O. [`Session::run`] gets the input, and leaves batches and *plans* on the [`SessionContext`].
+//! A plan tells the `Reply` agent where the connection's next replies come from.
 
 pub(crate) mod acl;
 pub(crate) mod blocking;
@@ -75,15 +76,15 @@ const COMPOSED_BYTES_MAX: usize = 256 << 10;
 /// Why a run ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Stop {
-    /// The bytes end within a command, or at its end.
+    /// The input is used up, or ends within a command.
     Starved,
-    /// The turn's share is used up: run again next turn.
+    /// The connection has used up its budget for this turn, and must run again in the next.
     Budget,
-    /// Answers must come first.
+    /// Earlier commands must be answered first.
     Waiting,
     /// A blocking command, or one that gives way to it, is parked until `waiters` wakes it.
     Blocked,
-    /// The client must first take what it has been answered, or is about to be.
+    /// The client must first read its unsent replies, or those that are about to be made.
     Unread,
     /// The rings are full.
     Full,
@@ -94,7 +95,7 @@ pub(super) enum Stop {
 /// What a run did.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct RunOutcome {
-    /// Bytes that were taken. What is left begins with a command.
+    /// The bytes that were consumed. The rest of the input begins with a command.
     pub used: usize,
     pub commands: usize,
     pub stop: Stop,
@@ -121,7 +122,7 @@ pub(super) struct Session {
     pub is_subscriber: bool,
 }
 
-/// The connection's counts at the start of a run, for rule 3 of `front`.
+/// The connection's counts at the start of a run, for ordering rule 3 in the crate's documentation.
 pub(super) struct CommandCounts {
     /// Commands of the connection that were planned.
     pub planned: u64,
@@ -131,7 +132,7 @@ pub(super) struct CommandCounts {
 
 pub(super) enum Taken {
     Yes,
-    /// It must wait, and nothing has been done.
+    /// The command must wait, and nothing has been done.
     Not(Stop),
 }
 
@@ -283,7 +284,7 @@ impl Session {
         self.login.is_charged = false;
     }
 
-    /// What CLIENT LIST shows of the run.
+    /// Records what `CLIENT LIST` shows about the run.
     fn note(&self, context: &mut SessionContext, commands: usize) {
         if 0 < commands
             && let Some(Some(identity)) = context.directory.get_mut(self.conn_id as usize)
@@ -481,7 +482,8 @@ impl Session {
     }
 }
 
-/// A browser that a page has talk to this port would carry the page's commands in the body of its request.
+/// The error for an HTTP request. A web page could make a browser send commands to this port in the body of a
+/// request.
 const WEB: &str = "ERR this port speaks the Redis protocol, not HTTP; closing the connection";
 const NO_AUTH: &str = "NOAUTH Authentication required.";
 const BELOW_LEVEL: &str = "LOADING the data is below feature level 5 until the members have raised it; `quorate ctl feature-level` shows \

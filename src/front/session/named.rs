@@ -1,4 +1,5 @@
-//! `ONCE client-id sequence command [argument...]`: checks the name, and submits the command to its group. The store deduplicates it.
+//! `ONCE client-id sequence command [argument...]`: checks the *name*, which is the client id and the
+//! sequence number, and submits the command to its group. The store deduplicates it by that name.
 
 use super::groups::{FIRST, Handle};
 use super::local::pubsub::count_receivers;
@@ -72,7 +73,8 @@ impl Session {
         if name.op != Op::Exec {
             return self.submit_named(context, name, handle, args, counts);
         }
-        // With a broken watch the transaction cannot run, so the reply is the recorded one or nil.
+        // `ONCE ... DISCARD` runs as an `EXEC` with a broken watch. The transaction then cannot run, so the
+        // reply is the recorded one or nil.
         if is_discard && self.transaction.is_some() {
             self.fail_watch(context);
         }
@@ -219,7 +221,7 @@ mod tests {
     use quorate_resp::batch::Reader;
     use quorate_resp::named::Name;
 
-    /// The named commands that have left: their opcodes, and whether the group was full.
+    /// The named commands that were submitted: their opcodes, and whether the group was full.
     fn sent(client: &mut Client) -> Vec<(Op, bool)> {
         client.leave();
         let mut sent = Vec::new();

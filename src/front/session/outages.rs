@@ -76,7 +76,8 @@ impl SessionContext {
         };
         let why = "this node cannot follow a group that carries its messages";
         self.subscribers.fail_if(is_affected, why);
-        // With other keys, the same script runs in another partition.
+        // Also close the subscribers to which another partition of the class has published, because the same
+        // script with other keys would run in the partition that is down.
         let is_class_affected = |group: &GroupId| {
             routes
                 .router

@@ -1,4 +1,6 @@
 //! [`Output`]: counts a connection's replies and reserves memory for them. Local replies are written here too.
+//!
+//! A *run* is one call of `Session::run` on the connection's input.
 
 use super::acl::guard::named;
 use super::groups::Handle;
@@ -36,7 +38,7 @@ pub(crate) struct Output {
     pub queued_for: Option<GroupId>,
     /// For each run with unanswered commands: `planned` at its end, and the most bytes that its replies can have.
     reservations: VecDeque<(u64, u64)>,
-    /// Their sum, and that of the current run.
+    /// The sum of the reservations, including that of the current run.
     reserved: u64,
 }
 
@@ -134,7 +136,7 @@ impl Session {
         self.output.replies = if was_off { Replies::Off } else { Replies::On };
     }
 
-    /// Takes a command that gets no reply at all.
+    /// Counts a command that gets no reply at all.
     pub fn no_reply(&mut self, context: &mut SessionContext) {
         context.replied += 1;
         self.output.planned += 1;

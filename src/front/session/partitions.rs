@@ -27,7 +27,7 @@ pub(crate) struct Partitions {
     is_mixed: bool,
     /// The group of its last command.
     last: Option<GroupId>,
-    /// The number of the coordinator's batch that has its last command.
+    /// The number of the coordinator's batch that has the connection's last command.
     batch: u64,
     /// For each watched partition, the token of the last `WATCH` there and the locks on its keys.
     pub watches: SortedMap<GroupId, (u64, Locks)>,
@@ -40,7 +40,8 @@ const WATCHED_MAX: usize = 1 << 16;
 const EXEC_LOCKS_MAX: usize = 1024;
 
 impl Partitions {
-    /// The coordinator's batches run side by side, so a connection has unanswered commands in only one.
+    /// Fails if the connection has unanswered commands in an earlier batch of the coordinator. Those batches
+    /// run concurrently, so a connection may have unanswered commands in only one.
     pub fn enter_batch(&mut self, class: &groups::Group, has_unanswered: bool) -> Result<(), Refusal> {
         if has_unanswered && self.batch != class.gather.writes.number() {
             return Err(Refusal::Wait(Stop::Waiting));
@@ -64,7 +65,7 @@ impl SessionContext {
         Some(self.groups.select(Destination::Class(class, Coordination::Batched)))
     }
 
-    /// The destination that can run the commands of two others together.
+    /// The destination that can run the commands for `one` and `other` together, if there is any.
     pub(super) fn join(&mut self, one: Destination, other: Destination) -> Option<Destination> {
         if one == other {
             return Some(one);
@@ -79,7 +80,8 @@ impl SessionContext {
         let mut groups: Vec<GroupId> =
             op.keys(args.iter().copied()).map(|key| routes.router.group_of(key)).collect();
         if let Some(home) = groups.first().map(|home| Destination::Group(*home)).filter(|_| names_index(op)) {
-            // Without transactions, its home refuses an index that does span partitions.
+            // Without transactions, the command goes to the group of the index's name, which refuses an index
+            // that does span partitions.
             return Ok(Some(
                 self.coordinator_of(home).map_or(home, |it| self.groups[it].id.with(Coordination::Single)),
             ));
@@ -130,7 +132,8 @@ impl SessionContext {
         }
     }
 
-    /// How the coordinator runs a transaction, and a bound on its reply. One that is watched or named runs alone.
+    /// How the coordinator runs a transaction, and a bound on its reply. A transaction with `WATCH` or `ONCE`
+    /// runs alone.
     pub(super) fn plan_exec(&mut self, coordinator: Handle, steps: &[u8], runs_alone: bool) -> (Handle, u64) {
         let first = self.groups[coordinator].id.group();
         let class = self.groups.routes().and_then(|routes| routes.router.class_with(first));
@@ -227,7 +230,8 @@ impl Session {
                 self.in_flight.partitions.has_more && std::mem::take(&mut self.in_flight.partitions.is_mixed)
             }
         };
-        // The others wait for an entry's end or for an index, or are staged.
+        // The excluded commands wait for the end of an entry or for an index, or are large enough to be sent
+        // in chunks.
         let may_join = || {
             !matches!(op.group(), Group::Search | Group::Model | Group::Pubsub | Group::Server)
                 && !matches!(op, Op::Scan | Op::Script)

@@ -1,8 +1,12 @@
 //! Refuses an attempt of a `ONCE` without misleading the client about earlier attempts.
 //!
-//! A client that is told `-EXECABORT` or `-CROSSSLOT` sends its command again in another form. But a resize, a full group or a changed rule
-//! can refuse the retry of a command that has run. So the group that would have the record is *probed*, and passes such a refusal on only
-//! if it has none. An error that asks for another attempt under the same name needs no probe.
+//! A client that gets `-EXECABORT` or `-CROSSSLOT` sends its command again in another form. But a resize, a
+//! full group or a changed rule can refuse the retry of a command that has run. So the group that would have
+//! the record of an earlier attempt is *probed*, and passes such a refusal on only if it has no record. An
+//! error that asks for another attempt under the same *name* (client id and sequence number) needs no probe.
+//!
+//! A *handover* records that a key prefix has moved to other groups, which lack the records of earlier
+//! attempts.
 
 use super::groups::{FIRST, Handle};
 use super::transaction::Transaction;
@@ -27,7 +31,7 @@ const CLASSES_CHANGED: &str =
 const DROPPING: &str =
     "TRYAGAIN the class of a key is being dropped; if this lasts, repeat `quorate ctl groups drop`";
 
-/// A refused command or transaction, as far as it decides where an earlier attempt has left its record.
+/// A refused command or transaction, reduced to what determines where an earlier attempt has left its record.
 #[derive(Debug)]
 pub(crate) struct Refused {
     /// The reply if there is no record.
@@ -109,14 +113,15 @@ impl SessionContext {
         keys.filter_map(|key| catalog.handover_of(key)).reduce(Handover::join)
     }
 
-    /// Completes a name for a group.
+    /// Adds to a name the quota of the group and, from feature level 6 on, its owner.
     pub(super) fn address<'a>(&self, name: Name<'a>, handle: Handle, owner: Owner) -> Name<'a> {
         let view = &self.groups[handle].view;
         let name = Name { quota: view.memory_max, ..name };
         if level::ATOMICITY <= view.level.get() { name.owned_by(owner) } else { name }
     }
 
-    /// A native client does not learn the feature level, but the catalog can prove it.
+    /// Whether the group supports probes. A native client does not learn the feature level, but the catalog
+    /// can prove it.
     fn can_probe(&self, handle: Handle) -> bool {
         let catalog = self.groups.routes().map(|routes| routes.router.catalog());
         let is_proved =
@@ -172,7 +177,7 @@ impl Session {
         let once = table::find(b"once").expect("it is in the table");
         match context.refusal(handle, once, Op::Once) {
             Some(error) if is_transient(&error) => return self.refuse_attempt(context, name.op, &error),
-            // An eventual class runs no `ONCE`.
+            // An eventually consistent class runs no `ONCE`.
             _ if context.groups[handle].view.availability.is_eventual => {
                 return self.refuse_attempt(context, name.op, &refused.error);
             }

@@ -99,7 +99,8 @@ impl Session {
         if op == Op::Scan && scan::is_for_group_one(routes, args.at(1), is_queued) {
             return Ok(Some(GROUP_ONE.into()));
         }
-        // A node that lags may be wrong that group 1 is the only group, which a span finds out. A pipeline would pay a round for each.
+        // A lagging node may wrongly believe that group 1 is the only group. Running the command as a `span`
+        // detects that, but would cost a pipeline one round per command.
         let is_direct =
             is_queued || self.in_flight.partitions.has_more || self.settings.read_mode.allows_stale();
         if op.key_layout() == keys::EVERY && op != Op::Scan && context.groups.is_single() && is_direct {

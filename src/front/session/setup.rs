@@ -1,7 +1,9 @@
-//! The commands with which a client sets up a connection: logins, subscriptions, `SELECT`, `CLIENT` and `INFO`.
+//! The commands with which a client sets up a connection: logins, subscriptions, `SELECT`, `CLIENT` and
+//! `INFO`.
 //!
-//! Stock clients send them once for each connection, and repeat them only on a new one. After an error they stay deaf, use the wrong
-//! database, or exit. So a condition that will pass never answers them with an error: they wait, and then the connection is closed.
+//! Stock clients send them once for each connection, and repeat them only on a new one. After an error they
+//! miss their messages, use the wrong database, or exit. So a transient condition never answers these
+//! commands with an error: they wait, and if it lasts, the connection is closed.
 
 use super::local::{self, sentinel};
 use super::{CommandCounts, NO_AUTH, Session, SessionContext, Stop, Taken};
@@ -9,7 +11,8 @@ use crate::arguments::Args;
 use quorate_resp::command::{Command, Kind, Local};
 use std::time::Duration;
 
-/// It is below the default timeout of redis-py, and lets a client that knows other nodes try them.
+/// How long a setup command waits. It is below the default timeout of redis-py, and lets a client that knows
+/// other nodes try them.
 const HOLD_MAX: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(50);
 
@@ -20,7 +23,8 @@ pub(crate) fn is_setup(command: &Command) -> bool {
 }
 
 impl SessionContext {
-    /// A node that has just started shows the feature level of its snapshot until it has caught up.
+    /// Whether the published feature level is current. A node that has just started shows the level of its
+    /// snapshot until it has caught up.
     pub(crate) fn knows_level(&self) -> bool {
         !self.loading && self.access.is_confirmed
     }
@@ -33,7 +37,8 @@ impl SessionContext {
 }
 
 impl Session {
-    /// Has the first command of the input tried again soon. Returns false instead once it has waited for `limit`.
+    /// Schedules a retry of the first command of the input. Returns false instead once the command has waited
+    /// for `limit`.
     pub(crate) fn hold(&mut self, context: &SessionContext, limit: Duration) -> bool {
         let since = *self.login.held_since.get_or_insert(context.now);
         let waits = context.now.since(since) < limit && !self.input.is_ending && !context.draining;
@@ -48,7 +53,7 @@ impl Session {
         if self.input.is_closing { Stop::Closing } else { Stop::Waiting }
     }
 
-    /// Loading ends by itself, so a subscription waits for all of it.
+    /// Like `hold_or_close`, but the time spent loading does not count, because loading always ends.
     pub(crate) fn hold_subscription(&mut self, context: &SessionContext) -> Stop {
         self.login.held_since.take_if(|_| context.loading);
         self.hold_or_close(context)

@@ -1,13 +1,16 @@
 //! Splits a command that spans groups into one part for each group. `merge` joins the replies.
 //!
-//! The command stays at the head of the connection's input until all its parts are submitted, a window at a time. Each part counts as a
-//! command of the connection, so the usual limits on batches and replies apply to it.
+//! The command stays at the front of the connection's input until all its parts are submitted, a window at a
+//! time. Each part counts as a command of the connection, so the usual limits on batches and replies apply to
+//! it.
 //!
-//! A command without keys also waits for the answers. Group 1 orders the catalog, so once it has answered, this node knows every group
-//! that existed when the command arrived. The command then visits the groups that have appeared meanwhile.
+//! A command without keys also waits for the answers. Group 1 orders the catalog, so once it has answered,
+//! this node knows every group that existed when the command arrived. The command then visits the groups that
+//! have appeared meanwhile.
 //!
-//! A listing that has seen half of a transaction, as the sum of the groups' balances shows, is repeated. It then leaves each class with
-//! transactions across partitions to the coordinator.
+//! A listing such as `KEYS` is repeated if it has seen half of a transaction, which the sum of the groups'
+//! *balances* shows (`coordinator::listing`). The repetition sends each class with transactions across
+//! partitions to the coordinator.
 
 use super::{CommandCounts, Refusal, Session, SessionContext, Stop, Submission, Taken};
 use crate::arguments::Args;
@@ -32,7 +35,7 @@ use std::iter::{empty, once};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The number of unanswered parts of one command.
+/// The maximum number of unanswered parts of one command.
 pub(crate) const PARTS_MAX: u64 = 64;
 /// The number of groups among which `RANDOMKEY` draws by size.
 const DRAWN_MAX: usize = 64;
@@ -128,7 +131,8 @@ impl Work {
     }
 }
 
-/// The others leave out unavailable groups. Libraries load a script before they use one key, whose own group reports its outage.
+/// Whether the command must fail if a group is unavailable. Other commands skip such groups. That includes
+/// loading a script: libraries do so before they use one key, whose own group reports its outage.
 pub(crate) fn needs_every_group(op: Op, args: Args) -> bool {
     match op {
         Op::Script => args.is(1, "FLUSH"),
@@ -263,7 +267,7 @@ impl Session {
         self.output.planned += 1;
     }
 
-    /// Returns `Ok` when no further part is needed. The desk then has space for one more plan.
+    /// Returns `Ok` when no further part is needed. The context then has space for one more plan.
     fn submit_parts(
         &mut self,
         context: &mut SessionContext,
@@ -311,7 +315,7 @@ impl Session {
                         let new = routes.router.class_of(old.prefix.as_bytes());
                         new.prefix == old.prefix && new.first_group != old.first_group
                     };
-                    // Its keys would count twice.
+                    // A resize has replaced a class meanwhile, so its keys would count twice.
                     if span.routes.router.classes().iter().any(is_replaced) {
                         return Err(Refusal::Error(DROPPED.into()));
                     }

@@ -18,13 +18,13 @@ pub(crate) struct Settings {
     /// Whether its last `CLIENT ORDER` was `RELAXED`.
     pub chosen_order: Option<bool>,
     pub read_mode: ReadMode,
-    /// The last command for a group before `read_mode` was set.
+    /// The connection's last command for a group before `read_mode` was set.
     pub read_mode_after: u64,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Input {
-    /// The last command that was known.
+    /// The name of the last command that was recognised.
     pub last_command: &'static str,
     /// No further command is parsed, after `QUIT` or a protocol error.
     pub is_closing: bool,
@@ -34,7 +34,7 @@ pub(crate) struct Input {
     pub is_ending: bool,
 }
 
-/// What later commands must know of earlier ones, to take effect after them.
+/// What later commands must know about earlier ones, to take effect after them.
 #[derive(Debug)]
 pub(crate) struct InFlight {
     pub sequence: Sequence,
@@ -45,7 +45,7 @@ pub(crate) struct InFlight {
 /// The progress of the first command of the input, if it takes several turns.
 #[derive(Debug)]
 pub(crate) struct Current {
-    /// It spans groups, and is partly submitted.
+    /// Set if the command spans groups, and is partly submitted.
     pub span: Option<Box<Span>>,
     pub blocked: Option<Box<Blocked>>,
     pub upload: Option<Box<Upload>>,
@@ -57,7 +57,7 @@ pub(crate) struct Current {
 
 #[derive(Debug, Default)]
 pub(crate) struct Watch {
-    /// That of the last `WATCH`; 0 if nothing is watched.
+    /// The token of the last `WATCH`; 0 if nothing is watched.
     pub token: u64,
     /// Where the last `WATCH` went, and `Groups::version` at that time. Stale while nothing is watched.
     pub destination: Option<(Destination, u64)>,

@@ -1,4 +1,5 @@
-//! Adds a command to the read batch or the write batch of its group, by the ordering rules of `front`, and plans its reply.
+//! Adds a command to the read batch or the write batch of its group, by the ordering rules in the crate's
+//! documentation, and tells the `Reply` agent where its reply will be.
 
 use super::groups::{self, Handle};
 use super::{CommandCounts, Session, SessionContext, Stop, upload};
@@ -215,7 +216,8 @@ impl Session {
         }
     }
 
-    /// Moves this burst's reads into the log's batch, unless some unanswered read has left or is older (rule 3 of `front`).
+    /// Moves the reads of the current run into the write batch (ordering rule 3). Waits instead if some
+    /// unanswered read was already submitted or is from an earlier run.
     #[cold]
     pub(super) fn demote(
         &mut self,
@@ -289,7 +291,7 @@ pub(super) fn plan_write(context: &mut SessionContext, range: Range) {
     context.plans.push(Plan::Write(range));
 }
 
-/// Adds `next` to `last` if it stands directly behind it.
+/// Extends `last` by `next` if that directly follows it in the same batch. Returns whether it did.
 #[inline(always)]
 fn extend(last: &mut Range, next: &Range) -> bool {
     let joins =

@@ -1,13 +1,16 @@
 //! [`Subscribers`]: the subscriptions of one front end's connections, and the messages on their way to them.
 //!
-//! Messages are gathered per connection during a turn, and then become plans. So they keep their place among its replies.
+//! Messages are gathered per connection during a turn, and then become *plans*, the entries of the
+//! connection's reply queue. So they keep their place among its replies.
 //!
 //! A subscriber's connection is closed in these cases:
 //!
 //! - A message would take its unread bytes above `client.subscriber_bytes_max`.
 //! - It has more than `client.output_bytes_max` unread, and reads nothing for 30 s.
-//! - It has over 1 MiB unread while all clients of the node have 128 MiB, or 128 MiB of messages wait for its front end.
-//! - A message for it is too long to be relayed, or matching one of its patterns takes about 16 million steps.
+//! - It has over 1 MiB unread while all clients of the node have 128 MiB, or 128 MiB of messages wait for its
+//!   front end.
+//! - A message for it is too long to be relayed, or matching one of its patterns takes about 16 million
+//!   steps.
 //! - Its node has installed a snapshot, and so has skipped entries.
 //!
 //! The subscriptions of a shard may take 128 MiB; beyond that `SUBSCRIBE` gets `-OVERLOADED`.
@@ -27,7 +30,8 @@ use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// The memory of all subscriptions of a front end, and what one counts beside its name.
+/// The limit on the memory of all subscriptions of a front end. Each counts `SUBSCRIPTION_BYTES` in addition
+/// to its name.
 pub(crate) const SUBSCRIBED_BYTES_MAX: usize = 128 << 20;
 const SUBSCRIPTION_BYTES: usize = 192;
 /// A turn delivers no further message after this much work, in bytes copied or compared.
@@ -62,7 +66,8 @@ impl Subscriber {
         }
     }
 
-    /// Why a message of `len` bytes is one too many. `unsent` is that of all connections. A subscriber that has caught up takes any.
+    /// Why a further message of `len` bytes would overflow this subscriber, if it would. `unsent` is the
+    /// unsent bytes of all connections. A subscriber that has caught up accepts any message.
     fn overflow(&self, len: usize, options: &Options, unsent: u64) -> Option<String> {
         let behind = self.bytes + self.flow.queued() + self.flow.unsent();
         if 0 < behind && options.subscriber_bytes_max < behind + len as u64 {
@@ -79,16 +84,17 @@ impl Subscriber {
 #[derive(Default)]
 pub(crate) struct Subscribers {
     by_conn: SortedMap<u32, Subscriber>,
-    /// The seats that subscribe to each name, by `Topic`.
+    /// The connections that subscribe to each name, by `Topic`.
     by_name: [SortedMap<Bytes, SortedSet<u32>>; 3],
     bytes: usize,
     /// Messages from the hub that are not yet delivered.
     pub messages: VecDeque<Message>,
-    /// If the first of them is partly delivered: the last pattern that was tried, and its `encode_tail`.
+    /// If the first message is partly delivered: the last pattern that was tried, and the message's
+    /// `encode_tail`.
     progress: Option<(Bytes, Option<Bytes>)>,
-    /// The seats that have messages which are not yet plans.
+    /// The connections that have messages which are not yet plans.
     pub ready: SortedSet<u32>,
-    /// The seats that are to be disconnected, and why. They get no further message.
+    /// The connections that are to be closed, and why. They get no further message.
     pub failed: SortedMap<u32, String>,
 }
 
@@ -98,7 +104,7 @@ impl Subscribers {
     pub fn is_idle(&self) -> bool {
         self.messages.is_empty() && self.ready.is_empty() && self.failed.is_empty()
     }
-    /// The number of a seat's subscriptions, by `Topic`.
+    /// The number of a connection's subscriptions, by `Topic`.
     pub fn counts(&self, conn_id: u32) -> [usize; 3] {
         self.by_conn
             .get(&conn_id)
@@ -160,7 +166,7 @@ impl Subscribers {
         }
     }
 
-    /// Gives up all subscribers, because they have missed messages.
+    /// Marks all subscribers for disconnection, because they have missed messages.
     pub fn fail_all(&mut self) {
         self.messages.clear();
         self.progress = None;
@@ -168,7 +174,7 @@ impl Subscribers {
         self.failed.extend(self.by_conn.keys().map(|conn_id| (*conn_id, why.to_string())));
     }
 
-    /// Gives up the subscribers of the names that `is_affected` selects.
+    /// Marks for disconnection the subscribers of the names that `is_affected` selects.
     pub fn fail_if(&mut self, is_affected: impl Fn(Topic, &[u8]) -> bool, why: &str) {
         for topic in Topic::ALL {
             let affected = self.by_name[topic as usize].iter().filter(|(name, _)| is_affected(topic, name));
@@ -178,7 +184,7 @@ impl Subscribers {
         }
     }
 
-    /// Gives up the subscribers to which a group that `is_affected` selects has published.
+    /// Marks for disconnection the subscribers to which a group that `is_affected` selects has published.
     pub fn fail_by_publisher(&mut self, is_affected: impl Fn(&GroupId) -> bool, why: &str) {
         for (conn_id, _) in self.by_conn.iter().filter(|(_, it)| it.publishers.iter().any(&is_affected)) {
             self.failed.insert(*conn_id, why.into());
@@ -215,7 +221,7 @@ impl Subscribers {
         count
     }
 
-    /// The next plan of a seat that is `ready`. The caller must hand it on.
+    /// The next plan of a connection in `ready`. The caller must pass it to the `Reply` agent.
     pub fn next_plan(&mut self, conn_id: u32) -> Option<Plan> {
         let subscriber = self.by_conn.get_mut(&conn_id)?;
         subscriber.close_small();
@@ -238,7 +244,7 @@ struct Delivery<'a> {
     options: &'a Options,
     unsent: u64,
     work: usize,
-    /// `encode_tail` of the current message, once somebody has got it.
+    /// `encode_tail` of the current message, once it has been encoded for some subscriber.
     tail: Option<Bytes>,
 }
 

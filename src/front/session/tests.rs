@@ -1,4 +1,5 @@
-//! Sessions without sockets: bytes in; plans, batches and local replies out.
+//! Tests sessions without sockets. They get bytes, and produce batches, local replies and plans (the
+//! instructions for the `Reply` agent).
 
 use super::*;
 use crate::shared::view::{Facts, Member};
@@ -8,7 +9,7 @@ use quorate_core::wire::hop::{Demand, FollowerCounters};
 use quorate_core::wire::members::Membership;
 use quorate_resp::batch::Reader;
 
-/// A node of three, the leader, with everything it needs to answer.
+/// The view of the leader of a three-node cluster.
 pub(crate) fn view() -> View {
     let member =
         |node: u8| Member { node: NodeId(node), host: "10.0.0.1".into(), port: 7000 + u16::from(node) };
@@ -38,7 +39,7 @@ pub(crate) fn view() -> View {
 }
 
 #[test]
-fn who_is_shown_follows_the_members() {
+fn the_listed_nodes_follow_the_membership() {
     let named = |id: u8, client: &str| quorate_core::wire::members::Member {
         id: NodeId(id),
         key: quorate_core::crypto::PublicKey([id; 32]),
@@ -60,7 +61,7 @@ fn who_is_shown_follows_the_members() {
     assert_eq!(view.members.len(), 2);
 }
 
-/// One connection at a desk, and everything that has left it.
+/// One connection with its `SessionContext`, and everything that it has produced.
 pub(crate) struct Client {
     pub session: Session,
     pub context: SessionContext,
@@ -87,7 +88,7 @@ impl Client {
         self.plans.append(&mut self.context.plans);
         ran
     }
-    /// The end of a turn.
+    /// Ends the turn, which submits the open batches.
     pub fn leave(&mut self) {
         for kind in [BatchKind::Write, BatchKind::Read] {
             self.context.groups.close(FIRST, kind, self.context.now, &mut self.context.requests);
@@ -120,7 +121,7 @@ fn range(batch: u64, first: u32, count: u32) -> Range {
     Range { batch, first, count, writes: count, group: quorate_core::base::GROUP_ONE, silent: false }
 }
 
-/// Plans in short: `w1:0+2` is two commands of write batch 1 from place 0.
+/// Abbreviates plans: `w1:0+2` is two commands of write batch 1 from position 0.
 fn short(plans: &[Plan]) -> String {
     let one = |plan: &Plan| match plan {
         Plan::Write(r) => format!("w{}:{}+{}", r.batch, r.first, r.count),
@@ -169,7 +170,7 @@ fn beside_cold_values_a_connection_has_one_read_batch_of_its_own_at_a_time() {
 }
 
 #[test]
-fn a_burst_of_commands_of_one_road_is_one_plan() {
+fn consecutive_commands_of_one_batch_are_one_plan() {
     let mut client = Client::new();
     let ran = client.run(b"SET a 1\r\nINCR a\r\nPING\r\nECHO x\r\nDEL a\r\n");
     assert_eq!((ran.commands, ran.stop), (5, Stop::Starved));
@@ -201,7 +202,7 @@ fn rule_2_a_read_behind_answered_writes_takes_a_read_index() {
 }
 
 #[test]
-fn rule_3_reads_of_the_burst_move_before_the_write_and_others_hold_it_back() {
+fn rule_3_unsubmitted_reads_move_before_the_write_and_others_hold_it_back() {
     let mut client = Client::new();
     client.run(b"GET a\r\nPING\r\nGET b\r\nSET a 1\r\nGET c\r\n");
     assert_eq!(short(&client.plans), "w1:0+1 l1 w1:1+3");
@@ -331,7 +332,7 @@ fn errors_of_redis() {
 }
 
 #[test]
-fn a_protocol_error_is_told_and_ends_the_connection() {
+fn a_protocol_error_is_reported_and_ends_the_connection() {
     let mut client = Client::new();
     let bytes = b"PING\r\n*1\r\n!oops\r\nPING\r\n";
     let ran = client.run(bytes);
@@ -341,9 +342,10 @@ fn a_protocol_error_is_told_and_ends_the_connection() {
     assert_eq!(client.run(b"PING\r\n").commands, 0);
 }
 
-/// Else a later command would be answered first, or the reply be looked for in a batch that is over.
+/// Otherwise a later command would be answered first, or the reply would be looked for in a batch that is
+/// finished.
 #[test]
-fn what_is_left_of_time_is_asked_of_the_log_in_its_order() {
+fn ttl_commands_go_through_the_log_in_order() {
     let mut client = Client::with(Options { batch_bytes_max: 20, ..Options::at("unused") });
     client.run(b"GET a\r\nTTL a\r\nSET a 1\r\n");
     let of = |plan: &Plan| match plan {
@@ -364,9 +366,9 @@ fn a_browser_that_is_made_to_talk_to_this_port_gets_nothing_done() {
     }
 }
 
-/// Else one client could have everybody's writes refused.
+/// Otherwise one client could get everybody's writes refused.
 #[test]
-fn what_setrange_cannot_make_takes_no_memory_on_its_way() {
+fn a_setrange_beyond_the_size_limit_reserves_no_memory() {
     let mut client = Client::new();
     client.set_memory_max(1 << 30);
     client.run(b"SETRANGE k 1073741000 x\r\nSETRANGE k 2000000 x\r\nSET a 1\r\n");
@@ -377,7 +379,7 @@ fn what_setrange_cannot_make_takes_no_memory_on_its_way() {
 }
 
 #[test]
-fn a_run_ends_after_much_work_that_nobody_is_to_see() {
+fn suppressed_replies_count_towards_the_work_limit_of_a_run() {
     let mut client = Client::new();
     client.context.directory.resize(2_000, Some(Identity::default()));
     let ran = client.run(("CLIENT REPLY OFF\r\n".to_string() + &"CLIENT LIST\r\n".repeat(1_000)).as_bytes());
@@ -386,7 +388,7 @@ fn a_run_ends_after_much_work_that_nobody_is_to_see() {
 }
 
 #[test]
-fn silence_is_planned_with_the_commands_that_it_is_about() {
+fn client_reply_off_is_recorded_in_the_plans_of_the_affected_commands() {
     let mut client = Client::new();
     client.run(
         b"CLIENT REPLY SKIP\r\nSET a 1\r\nSET a 2\r\nCLIENT REPLY OFF\r\nSET a 3\r\nCLIENT REPLY ON\r\n",
@@ -399,7 +401,8 @@ fn silence_is_planned_with_the_commands_that_it_is_about() {
     assert_eq!(&bytes[..], b"+OK\r\n");
 }
 
-/// Bytes of all kinds: no panic, every command taken is planned once, and the stream is never read past its end.
+/// Arbitrary bytes cause no panic, every accepted command is planned once, and the input is never read past
+/// its end.
 #[test]
 fn hostile_bytes_are_commands_or_errors() {
     let words: [&[u8]; 12] = [

@@ -1,10 +1,12 @@
-//! Stages a command that does not fit a log entry: sends it in chunks, and then one `STAGED` that runs it (`resp::blob`).
+//! Stages a command that does not fit a log entry: sends it in chunks, and then one `STAGED` that runs it
+//! (`resp::blob`).
 //!
-//! The command stays at the head of the connection's input meanwhile, and each attempt to submit it sends further chunks. Only a window
-//! of chunks is in flight, so the commands of other clients pass between them. Nothing has an effect before `STAGED`.
+//! The command stays at the front of the connection's input meanwhile, and each attempt to submit it sends
+//! further chunks. Only a window of chunks is in flight, so the commands of other clients pass between them.
+//! Nothing has an effect before `STAGED`.
 //!
-//! A full group must still answer the retry of a `ONCE`. That takes only the hash of the large values, so a *lookup* leaves them out. It
-//! sends one byte of each of their chunks, which spreads the hashing over turns.
+//! A full group must still answer the retry of a `ONCE`. That takes only the hash of the large values, so a
+//! *lookup* leaves them out. It sends one byte of each of their chunks, which spreads the hashing over turns.
 
 use super::groups::Handle;
 use super::retries::warn_of_retry;
@@ -39,12 +41,12 @@ const RETRIES_MAX: u32 = 4;
 #[derive(Debug)]
 pub(crate) struct Upload {
     id: UploadId,
-    /// Where it goes, and `Groups::version` at its beginning. It begins again if either changes.
+    /// The upload's group, and `Groups::version` at its beginning. The upload restarts if either changes.
     target: (GroupId, u64),
     layout: Layout,
     /// The index of the next chunk.
     next: usize,
-    /// The hash of the large values of a named command, and the number of chunks in it.
+    /// The hash of the large values of a `ONCE` command, and the number of chunks hashed so far.
     fingerprint: Option<(blake3::Hasher, usize)>,
     /// What the command may add to the store beside its large values.
     growth: u64,
@@ -52,7 +54,7 @@ pub(crate) struct Upload {
     may_pass_limit: bool,
     /// The connection's `planned` before the chunk at which sending began or began again, and that chunk's index.
     start: (u64, usize),
-    /// How often it has gone back to that chunk.
+    /// How often the upload has gone back to that chunk.
     retries: u32,
     /// Since when it waits for half of a full window.
     waiting_since: Option<Instant>,
@@ -105,7 +107,8 @@ impl Layout {
     fn transaction(&mut self, index: usize, steps: &[u8]) -> Result<Vec<u8>, Refused> {
         let mut out = Vec::new();
         for step in Frames::new(steps) {
-            // The reply to a local command is no value, like the arguments of `EXEC`.
+            // A step that is not a store command holds a local reply. Treat it as `EXEC`, none of whose
+            // arguments is a value.
             let op = step.command().map_or(Op::Exec, |command| command.op);
             let encode = |(arg, is_value): (_, _)| {
                 let offset = <[u8]>::as_ptr(arg).addr() - steps.as_ptr().addr();
@@ -273,7 +276,7 @@ impl Session {
         })
     }
 
-    /// Returns `Ok` once every chunk has been stored. The desk then has space for one more command.
+    /// Returns `Ok` once every chunk has been stored. The context then has space for one more command.
     fn send_chunks(
         &mut self,
         context: &mut SessionContext,
@@ -346,14 +349,14 @@ impl Session {
             upload.resume_at = self.output.planned;
             return Err(Refusal::Wait(Stop::Waiting));
         }
-        // An error before `start` is that of an upload which was given up.
+        // An error before `start` belongs to an earlier, abandoned upload.
         let Some((position, error)) = failed.take().filter(|(position, _)| upload.start.0 <= *position)
         else {
             return Ok(());
         };
         let index = upload.start.1 + (position - upload.start.0) as usize;
         upload.retries = if index == upload.start.1 { upload.retries + 1 } else { 1 };
-        // With nothing to lose, the command fails as soon as a small one would.
+        // If the first chunk fails, no progress is lost, so the command fails at once, as a small one would.
         if !error.may_retry || index == 0 || RETRIES_MAX < upload.retries {
             return Err(Refusal::Error(error.text.into()));
         }

@@ -1,6 +1,7 @@
-//! [`Uses`]: chooses the reads of a cache that the log records, so that all replicas learn which keys are in use.
+//! [`Uses`]: in a class that is used as a cache, chooses the reads that the log records, so that all replicas learn which keys are in use.
 //!
-//! Such a read goes through the log itself. One that may be stale must not wait for a quorum, so a `TOUCH` goes in its place.
+//! Such a read goes through the log itself. A read that may be stale must not wait for a quorum, so a `TOUCH`
+//! goes in its place.
 
 use super::SessionContext;
 use super::groups::Handle;
@@ -58,7 +59,8 @@ impl SessionContext {
     }
 
     fn touch(&mut self, handle: Handle, keys: &[&[u8]]) -> bool {
-        // The read itself needs what `has_space` has promised, and reports that cannot commit must not crowd out commands.
+        // Leave the space that `has_space` has promised to the read itself. Also, reports that cannot commit
+        // must not crowd out commands.
         let has_space = self.plans.len() + 5 <= self.plans_space
             && self.requests.len() + 5 <= self.request_space
             && self.groups.pending_bytes() < self.options.pending_bytes_max / 4;

@@ -11,7 +11,8 @@ struct Waiter {
     /// The hashes of a read's keys.
     keys: SortedSet<u64>,
     has_changed: bool,
-    /// An attempt has found nothing. Only then is it shown as blocked, so whoever sees that comes later.
+    /// An attempt has found nothing. Only then is the client reported as blocked, so any command sent after
+    /// seeing that is ordered after the attempt.
     is_shown: bool,
 }
 
@@ -19,10 +20,10 @@ struct Waiter {
 pub(crate) struct Waiters {
     by_conn: SortedMap<u32, Waiter>,
     by_key: SortedSet<(u64, u32)>,
-    /// Invariant: both have the same pairs.
+    /// Invariant: `parked` and `timers` have the same pairs.
     parked: SortedMap<u32, Instant>,
     timers: SortedSet<(Instant, u32)>,
-    /// The seats that were woken and have not run since.
+    /// The connections that were woken and have not run since.
     pub woken: Vec<u32>,
 }
 
@@ -82,7 +83,7 @@ impl Waiters {
             self.woken.push(conn_id);
         }
     }
-    /// The key with this hash has changed, or for `None` any key may have.
+    /// Wakes the blocked reads of the key with this hash, or all of them for `None`.
     pub fn wake_readers(&mut self, key: Option<u64>) {
         let readers = self.by_key.range((key.unwrap_or(0), 0)..=(key.unwrap_or(u64::MAX), u32::MAX));
         for conn_id in Vec::from_iter(readers.map(|(_, conn_id)| *conn_id)) {

@@ -27,7 +27,7 @@ pub(crate) struct Call {
 /// A handle to the exchange for other threads. All clones are equivalent.
 #[derive(Clone)]
 pub struct Caller {
-    /// One for each shard, and last that of a coordinator.
+    /// One for each shard, followed by one for a coordinator.
     mailboxes: Arc<[Mailbox]>,
     map: ShardMap,
 }

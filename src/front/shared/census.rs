@@ -13,10 +13,10 @@ pub(crate) struct Connection {
 
 #[derive(Debug, Default)]
 pub(crate) struct Shard {
-    /// The last request that it has answered.
+    /// The last request that the shard has answered.
     pub answered: u64,
     pub connections: Arc<[Connection]>,
-    /// The ids of those that it is to close.
+    /// The ids of the connections that the shard is to close.
     pub killed: SortedSet<u64>,
     /// Settings that were reloaded.
     pub options: Option<crate::options::Options>,

@@ -9,7 +9,7 @@ use std::time::Duration;
 const CURSORS_MAX: usize = 1024;
 const BYTES_MAX: usize = 256 << 20;
 
-/// Each with its deadline, its size and the result of `creation` for its scope.
+/// The cursors by id, each with its deadline, its size and the result of `creation` for its scope.
 #[derive(Debug, Default)]
 pub(crate) struct Cursors(SortedMap<u64, (Instant, usize, Option<u64>, Cursor)>);
 
@@ -30,7 +30,8 @@ impl Cursors {
                 "ERR a node keeps at most {CURSORS_MAX} cursors with {BYTES_MAX} bytes; end unused ones with FT.CURSOR DEL"
             ));
         }
-        // An id of another node, or from before a restart, must find nothing. It fits a double.
+        // Ids are random, so that one from another node or from before a restart finds nothing. They fit a
+        // double.
         let mut random = Prng::from_seed(now.0);
         while cursor.id == 0 || self.0.contains_key(&cursor.id) {
             cursor.id = random.next_u64() >> 12;

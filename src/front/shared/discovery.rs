@@ -1,10 +1,12 @@
-//! Which node Sentinel clients are sent to. `session::local::sentinel` has the commands.
+//! Chooses the node that Sentinel clients are sent to. `session::local::sentinel` has the commands.
 //!
-//! A class's *master* is the leader of its first group. Any node serves any key, so without a usable leader another node is named, by a
-//! rule that gives the same answer on all nodes. The nodes learn each other's health from a [`Report`] in their heartbeats.
+//! A class's *master* is the leader of its first group. Any node serves any key, so without a usable leader
+//! another node is named, by a rule that gives the same answer on all nodes. The nodes learn each other's
+//! health from a [`Report`] in their heartbeats.
 //!
-//! Clients check that the named node calls itself a master, which by itself only the leader of group 1 does. So a node that has been asked
-//! reports the other nodes that it names, its *stand-ins*, and they do the same. A cluster without Sentinel clients has none.
+//! Clients check that the named node calls itself a master, which normally only the leader of group 1 does.
+//! So a node that Sentinel clients have asked reports the other nodes that it names, its *stand-ins*, and
+//! those then call themselves masters too. A cluster without Sentinel clients has no stand-ins.
 
 use super::hub::{Message, Topic};
 use super::outages::lacks_quorum;
@@ -80,11 +82,10 @@ impl Report {
 pub struct Nodes<'a> {
     /// This node. It is not among the members if it is a witness.
     pub me: NodeId,
-    /// By rising id.
+    /// In ascending order of id.
     pub members: &'a [Member],
-    /// The nodes to which it has no link.
+    /// The nodes to which this node has no link.
     pub unlinked: NodeSet,
-    /// Its routes.
     pub routes: &'a Routes,
 }
 
@@ -121,7 +122,7 @@ impl Nodes<'_> {
     }
 }
 
-/// What only the node knows of its health.
+/// The aspects of a node's health that its front ends cannot see themselves.
 #[derive(Clone, Copy, Default)]
 pub struct Health {
     /// The operator or healing keeps leaderships away from it.
@@ -172,7 +173,7 @@ pub(crate) struct Discovery {
     /// Further service names, each with its class.
     aliases: Mutex<Vec<(String, String)>>,
     is_stand_in: SharedCounter,
-    /// Rises when the front ends are to close their connections.
+    /// Incremented when the front ends are to close their connections.
     pub disconnections: SharedCounter,
 }
 

@@ -1,4 +1,4 @@
-//! [`FrontEnds`]: the few numbers that the front ends of a node share.
+//! [`FrontEnds`]: the counters and other state that the front ends of a node share.
 
 use super::census::Census;
 use super::discovery::Discovery;
@@ -24,14 +24,15 @@ pub struct FrontEnds {
     refused: SharedCounter,
     /// How many shards have answered and closed all their connections after the node began to drain.
     drained: SharedCounter,
-    /// 1 once the client port is closed, and once the node knows that it was removed from the cluster.
+    /// 1 once the client port is closed. `removed` is 1 once the node knows that it was removed from the
+    /// cluster.
     closed: SharedCounter,
     removed: SharedCounter,
     outages: Latest<Outages>,
-    /// 1 while healing has stopped the reads of clients, and while it limits their rate.
+    /// 1 while healing has stopped the reads of clients. `rate_limited` is 1 while it limits their rate.
     reads_stopped: SharedCounter,
     rate_limited: SharedCounter,
-    /// By shard, so that no two threads write the same number for each command.
+    /// By shard, so that no two threads write the same counter for each command.
     traffic: Arc<[Traffic]>,
     /// What clients and gradient workers have done, for fault detection.
     pub activity: Activity,
@@ -53,9 +54,9 @@ pub struct FrontEnds {
 
 #[derive(Debug, Default)]
 struct Traffic {
-    /// Each of its connections that has not authenticated holds a clone.
+    /// Each unauthenticated connection of this front end holds a clone.
     unauthenticated: Arc<()>,
-    /// How many of them other front ends have asked it to close.
+    /// How many of those connections other front ends have asked it to close.
     displacements: SharedCounter,
     commands: SharedCounter,
     bytes_in: SharedCounter,
@@ -69,7 +70,7 @@ impl FrontEnds {
         FrontEnds::of(shards, ShardMap::new(shards, shards))
     }
 
-    /// The same for `count` front ends.
+    /// The state of a node with `count` front ends and no connections.
     pub fn of(count: u8, shard_map: ShardMap) -> FrontEnds {
         let (hub, latencies) = (Hub::new(count), Arc::<Latencies>::default());
         FrontEnds {
@@ -158,7 +159,7 @@ impl FrontEnds {
         &self.outages
     }
 
-    /// Which groups this node is cut off from, and the way to its queue of writes.
+    /// Which groups this node is cut off from, and access to its queue of writes.
     pub fn split_state(&self) -> &SplitState {
         &self.split_state
     }
@@ -172,7 +173,7 @@ impl FrontEnds {
     pub(crate) fn has_cold_values(&self) -> bool {
         self.statistics.storage.get().is_some_and(|storage| storage.has_cold_values())
     }
-    /// By group, what became of the commands of this node's clients.
+    /// The outcomes of the commands of this node's clients, by group.
     pub fn outcomes(&self) -> SortedMap<GroupId, super::outcomes::Totals> {
         self.statistics.outcomes.totals()
     }
@@ -191,7 +192,7 @@ impl FrontEnds {
     pub(crate) fn statistics(&self) -> &Arc<Statistics> {
         &self.statistics
     }
-    /// Makes every shard take the password and those limits that can change while connections are open.
+    /// Makes every shard apply the new password and those limits that can change while connections are open.
     pub fn reload(&self, mut options: crate::options::Options) {
         options.divide(self.count());
         self.discovery().set_aliases(options.sentinel_names.clone());
@@ -213,7 +214,7 @@ impl FrontEnds {
     pub(crate) fn latencies(&self) -> &Latencies {
         &self.latencies
     }
-    /// What carries the stores' events to the front ends.
+    /// The hub that carries the stores' events to the front ends.
     #[inline]
     pub fn hub(&self) -> &Hub {
         &self.hub

@@ -1,5 +1,6 @@
-//! What the front ends know about a partition, and their requests to the node's queue of writes. The node runs that queue on a thread of
-//! its own. `staleness` and `deferred` are a connection's side.
+//! What the front ends know about a network split, and their requests to the node's queue of writes. The node
+//! runs that queue on a dedicated thread. A *side* is a set of nodes that can reach each other. `staleness`
+//! and `deferred` have the per-connection logic.
 
 use super::routes::GroupView;
 use crate::Hub;
@@ -11,26 +12,28 @@ use quorate_resp::reply::{Version, Writer};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, OnceLock};
 
-/// What decides how a group is served during a partition.
+/// The facts that decide how a group is served during a network split.
 #[derive(Clone, Debug, Default)]
 pub struct Availability {
-    /// Its voters. Those of group 1 can change without a new view, so [`SplitState`] does not use them.
+    /// The group's voters. Those of group 1 can change without a new `GroupView`, so [`SplitState`] does not
+    /// use them.
     pub voters: NodeSet,
-    /// The fewest of them that can make a quorum.
+    /// The fewest voters that can make a quorum.
     pub quorum: usize,
-    /// Whether it needs no quorum, and knows no bound on the staleness of its reads.
+    /// Whether the group is eventually consistent: it needs no quorum, and the staleness of its reads has no
+    /// bound.
     pub is_eventual: bool,
     /// `group.clock_drift_percent`.
     pub drift_percent: u8,
     /// When the local replica requested the newest read index that it has committed (`base::Instant`); 0 for never.
     pub confirmed: SharedCounter,
-    /// Rises before degrading reads that have fallen back are answered.
+    /// Incremented before reads in the mode `DEGRADE` get a stale answer.
     pub degraded: SharedCounter,
 }
 
 type Submit = Box<dyn Fn(Request) + Send + Sync>;
 
-/// The state that all front ends of a node share with its threads for partitions.
+/// The state that all front ends of a node share with the threads that handle network splits.
 #[derive(Default)]
 pub struct SplitState {
     /// The members that are not on this node's side.
@@ -60,7 +63,8 @@ impl SplitState {
         self.apart.set(apart.0);
         self.cut_off.set((!has_quorum).into());
     }
-    /// Publishes the groups that count regions, and have too few on this node's side. The number of voters does not show that.
+    /// Publishes the groups whose quorum counts regions, and that have too few regions on this node's side.
+    /// The number of voters does not show that.
     pub fn set_short_of_regions(&self, groups: BTreeSet<GroupId>) {
         self.short.set(groups.len() as u64);
         *lock(&self.short_of_regions) = groups;
@@ -81,7 +85,7 @@ impl SplitState {
     pub(crate) fn request_queue(&self) {
         self.requested.set(1);
     }
-    /// From now on `submit` gets the requests. It must not block.
+    /// Sets the function that receives the requests. It must not block.
     pub fn connect(&self, submit: impl Fn(Request) + Send + Sync + 'static) {
         self.queue.get_or_init(|| Box::new(submit));
     }
@@ -93,7 +97,8 @@ impl SplitState {
     pub(crate) fn apart(&self) -> NodeSet {
         NodeSet(self.apart.get())
     }
-    /// Whether a link to the other side is up. Sides follow from heartbeats, so they show that later.
+    /// Whether a link to the other side is up again. Sides are derived from heartbeats, so they show this
+    /// only later.
     pub(crate) fn is_mending(&self, unlinked: NodeSet) -> bool {
         !self.apart().without(unlinked).is_empty()
     }
@@ -108,7 +113,8 @@ impl SplitState {
     pub(crate) fn has_queued(&self, group: GroupId) -> bool {
         0 < self.queued() && lock(&self.groups).contains(&group)
     }
-    /// Whether a resize has replaced a group with queued writes, or it was dropped. They may then be for any group.
+    /// Whether a group with queued writes was replaced by a resize, or dropped. Those writes may then belong
+    /// to any group.
     pub(crate) fn has_queued_for_former(&self, router: &Router) -> bool {
         0 < self.queued() && lock(&self.groups).iter().any(|group| router.class_with(*group).is_none())
     }
@@ -124,7 +130,8 @@ pub struct Write {
     pub group: GroupId,
     /// The user who sent it.
     pub user: Vec<u8>,
-    /// A hash of the passwords by which the node has admitted that user, if they may have been out of date. Otherwise 0.
+    /// A hash of the passwords with which the node authenticated that user, if they may have been out of
+    /// date. Otherwise 0.
     pub credentials: u64,
     /// The version that its first key must have.
     pub version: Option<u64>,
@@ -132,18 +139,18 @@ pub struct Write {
     pub command: Bytes,
 }
 
-/// What a connection asks of the queue. It has one request at a time.
+/// A connection's request to the queue. A connection has one request at a time.
 pub enum Request {
     /// Store this write, and submit it.
     Write {
-        /// The write.
         write: Write,
-        /// Whether the group may well answer soon, so that the client can get the result instead of a receipt.
+        /// Whether the group is likely to answer soon, so that the client can get the result instead of a
+        /// receipt.
         may_wait: bool,
         /// Takes the reply.
         responder: Responder,
     },
-    /// Report what became of a write.
+    /// Report the outcome of a write.
     Receipt {
         /// The receipt, as the client sent it.
         receipt: String,
@@ -154,7 +161,7 @@ pub enum Request {
     },
 }
 
-/// The reply to a [`Request`], once it is there.
+/// A cell that receives the reply to a [`Request`].
 pub(crate) type Response = Arc<OnceLock<Vec<u8>>>;
 
 /// Gives a waiting connection its reply, and wakes its front end.
@@ -183,11 +190,11 @@ impl crate::FrontEnds {
 }
 
 impl Responder {
-    /// The write is stored.
+    /// Replies that the write is stored in the queue.
     pub fn deferred(self, receipt: &str) {
         self.respond(|out| out.simple(&format!("DEFERRED {receipt}")));
     }
-    /// The write has a result already.
+    /// Replies with the write's result, which is already known.
     pub fn result(self, outcome: &Outcome) {
         self.respond(|out| out.raw(outcome.reply(self.version)));
     }

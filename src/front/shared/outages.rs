@@ -1,6 +1,8 @@
-//! Outages: the groups that this node has been unable to follow for longer than an election takes.
+//! Detects outages. A group is in an *outage* if this node has been unable to follow it for longer than an
+//! election takes.
 //!
-//! A command finds that out by failing. A subscriber sends none, and a command that can do without a group should not wait for it.
+//! A command would discover this by failing. But a subscriber sends no commands, and a command that can do
+//! without a group should not wait for it.
 
 use super::network_split::SplitState;
 use super::routes::{GroupView, Routes};
@@ -12,7 +14,7 @@ use std::time::Duration;
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Outages {
     pub groups: BTreeSet<GroupId>,
-    /// The node cannot append to its log, so its replicas stand still.
+    /// The node cannot append to its log, so its replicas make no progress.
     is_log_stalled: bool,
 }
 
@@ -39,12 +41,12 @@ pub(super) fn lacks_quorum(split_state: &SplitState, group: GroupId, view: &Grou
     }
 }
 
-/// Finds outages, and tells the front ends.
+/// Detects outages, and publishes them to the front ends.
 pub struct OutageWatch {
     duration_min: Duration,
     failing_since: BTreeMap<GroupId, Instant>,
     published: Outages,
-    /// Outages are published again then, for clients that have subscribed while one seemed to end.
+    /// When the outages are published again, for clients that subscribed while an outage seemed to end.
     repeat_at: Instant,
 }
 

@@ -1,7 +1,7 @@
-//! `Outcomes`: what became of the commands of this node's clients, by group.
+//! `Outcomes`: counts the served and failed commands of this node's clients, by group.
 //!
-//! They are counted where replies go to clients, so the node's own commands are not among them, and every protocol counts alike. Those of
-//! a native client count at one replica of their group.
+//! Commands are counted where replies go to clients, so the node's internal commands are left out, and every
+//! protocol counts alike. A native client's commands are counted at one replica of their group.
 
 use quorate_core::base::{GroupId, SortedMap, lock};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 /// No group has this id. The commands of the console count here, and are left out of the totals.
 pub(crate) const UNCOUNTED: GroupId = GroupId(0);
 const DETAIL_BYTES_MAX: usize = 80;
-/// These put the error of a step behind a text of their own.
+/// The prefixes of errors that wrap the error of a step.
 const WRAPPERS: [&[u8]; 2] =
     [b"EXECABORT Transaction discarded because of: ", b"ERR the script failed after it had written: "];
 
@@ -45,8 +45,8 @@ impl Cause {
 pub(crate) struct Reason(pub Cause, pub String);
 
 impl Reason {
-    /// `error` begins with its code. Scripts and models use common words such as `QUOTA` and `STALE` for errors of their own, so those
-    /// codes count only with Quorate's text.
+    /// Classifies `error`, which begins with its code. Scripts and models use common words such as `QUOTA`
+    /// and `STALE` for their own errors, so those codes count only together with Quorate's text.
     #[cold]
     pub fn of(error: &[u8]) -> Option<Reason> {
         let error = WRAPPERS.iter().find_map(|wrapper| error.strip_prefix(*wrapper)).unwrap_or(error);
@@ -76,11 +76,11 @@ impl Reason {
 /// The commands of one group that have failed for one cause.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Failures {
-    /// All of them.
+    /// The number of failed commands.
     pub commands: u64,
-    /// Those that write.
+    /// How many of them were writes.
     pub writes: u64,
-    /// Of the newest such write: whose quota it was, or the error's code.
+    /// The detail of the newest failed write: whose quota it was, or the error's code.
     pub detail: String,
     /// [`Totals::writes`] at that time.
     pub served_writes: u64,
@@ -93,11 +93,11 @@ pub struct Totals {
     pub reads: u64,
     /// The writes that were served.
     pub writes: u64,
-    /// The others.
+    /// The commands that were not served, by cause.
     pub failures: SortedMap<Cause, Failures>,
 }
 
-/// Only one front end writes these.
+/// One front end's counters of served commands. No other thread writes them.
 #[derive(Debug, Default)]
 pub(crate) struct Served {
     reads: AtomicU64,

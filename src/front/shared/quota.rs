@@ -25,7 +25,7 @@ pub(crate) struct Meter {
     rates: Mutex<Rates>,
 }
 
-/// A connection's place in a quota of connections.
+/// Counts one connection against a quota of connections, until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Lease(Arc<Meter>);
 
@@ -52,7 +52,7 @@ struct Rates {
     pruned_at: Instant,
 }
 
-/// The time at which it is full, in nanoseconds.
+/// A token bucket, kept as the time at which it is full again, in nanoseconds.
 #[derive(Clone, Copy, Debug, Default)]
 struct Bucket(u64);
 
@@ -65,7 +65,7 @@ impl Bucket {
     }
 }
 
-/// The time in which a rate of `limit` a second yields `amount`.
+/// The time that a rate of `limit` per second needs to yield `amount`.
 fn cost(amount: u64, limit: u64) -> u64 {
     if limit == 0 { 0 } else { amount.saturating_mul(SECOND).div_ceil(limit) }
 }
@@ -76,7 +76,7 @@ impl Meter {
         Meter { title, connections: AtomicU64::new(0), rates: Mutex::default() }
     }
 
-    /// Gives a connection with these leases a place, unless it has one or needs none.
+    /// Adds a lease to a connection's `leases`, unless it has one for this meter or needs none.
     pub fn hold(self: &Arc<Meter>, quota: &Quota, leases: &mut Vec<Lease>) -> Result<(), String> {
         if quota.connections == 0 || leases.iter().any(|lease| lease.is_of(self)) {
             return Ok(());
@@ -89,7 +89,8 @@ impl Meter {
         Ok(())
     }
 
-    /// Charges one command of this size, or nothing. It may be larger than what is left. `client` is given for a class.
+    /// Charges one command of this size, or fails and charges nothing. The command may be larger than the
+    /// remaining allowance. `client` is given for a class.
     pub fn charge(&self, quota: &Quota, client: Option<u64>, bytes: u64, now: Instant) -> Result<(), String> {
         let Some(mut rates) = self.rates(quota) else { return Ok(()) };
         let Rates { limits, buckets, clients, pruned_at } = &mut *rates;
@@ -111,7 +112,7 @@ impl Meter {
         let costs = [cost(1, limits[0]), cost(bytes, limits[1])];
         buckets.iter_mut().zip(costs).for_each(|(bucket, cost)| bucket.take(cost, now));
         for (bucket, cost) in share.into_iter().flatten().zip(costs) {
-            // A client is not punished for long for having used what nobody else wanted.
+            // Cap the debt, so that a client is not penalized for long for using spare capacity.
             bucket.take(cost.saturating_mul(sharers), now);
             bucket.0 = bucket.0.min(now.0 + 2 * SECOND);
         }

@@ -7,7 +7,7 @@ use quorate_core::base::{GroupId, SharedCounter, Tuning, level};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The catalog's routing table, and the published numbers of each active group.
+/// The catalog's routing table, and the shared counters of each active group.
 #[derive(Clone, Debug)]
 pub struct Routes {
     /// Finds the group of a key.
@@ -29,7 +29,7 @@ pub struct GroupView {
     pub leader: SharedCounter,
     /// See [`Facts::replicas`](crate::Facts::replicas).
     pub replicas: SharedCounter,
-    /// The sizes of what the group holds.
+    /// The size of the group's data.
     pub extent: Extent,
     /// The group's memory quota in bytes; 0 for none.
     pub memory_max: u64,
@@ -43,7 +43,7 @@ pub struct GroupView {
     pub loaded: SharedCounter,
     /// 1 while the local replica is being repaired, and serves no reads.
     pub repairing: SharedCounter,
-    /// What decides how it is served during a partition.
+    /// The facts that decide how the group is served during a network split.
     pub availability: Availability,
     /// Set if the node adapts.
     pub tuning: Option<Arc<Tuning>>,

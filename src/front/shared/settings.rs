@@ -21,7 +21,7 @@ pub(crate) enum Setting {
 }
 
 impl Setting {
-    /// Fails with the error for the client.
+    /// Parses one setting. Fails with the error for the client.
     pub fn parse(name: &[u8], value: &[u8]) -> Result<Setting, String> {
         let name = String::from_utf8_lossy(&name[..name.len().min(64)]).to_ascii_lowercase();
         let refusal = |limits: String| {
@@ -50,7 +50,7 @@ impl Setting {
         }
     }
 
-    /// The settings of `CONFIG SET` with these names and values.
+    /// Parses the names and values of a `CONFIG SET`.
     pub fn parse_all(argv: &[&[u8]]) -> Result<Vec<Setting>, String> {
         let (pairs @ [_, ..], []) = argv.as_chunks() else {
             return Err("ERR wrong number of arguments for 'config|set' command".into());

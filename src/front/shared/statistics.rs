@@ -7,7 +7,7 @@ use quorate_resp::statistics::{Count, Observer, Sizes};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
-/// A script can make up codes. Those beyond these limits count as `ERR`.
+/// A script can invent error codes. Codes beyond these limits count as `ERR`.
 const CODES_MAX: usize = 128;
 const CODE_BYTES_MAX: usize = 32;
 
@@ -22,7 +22,7 @@ pub(crate) struct Statistics {
     local_calls: [AtomicU64; 64],
     errors: Mutex<SortedMap<String, u64>>,
     pub outcomes: super::outcomes::Outcomes,
-    /// Only of the replicas that have used a database other than 0.
+    /// The sizes of the databases, only for replicas that have used a database other than 0.
     sizes: Mutex<SortedMap<GroupId, Weak<SharedSizes>>>,
 }
 

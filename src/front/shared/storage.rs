@@ -2,7 +2,7 @@
 
 /// Provides [`StorageFigures`].
 pub trait StorageSource: Send + Sync + std::panic::RefUnwindSafe {
-    /// Whether a read may have to wait for the disk. It may be a second old.
+    /// Whether a read may have to wait for the disk. The answer may be a second old.
     fn has_cold_values(&self) -> bool;
     /// The sums over all shards.
     fn figures(&self) -> StorageFigures;
@@ -14,7 +14,7 @@ impl std::fmt::Debug for dyn StorageSource {
     }
 }
 
-/// The metrics of the same names say what they mean.
+/// Storage statistics. The metrics of the same names document the fields.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StorageFigures {
     pub resident_bytes: u64,

@@ -11,14 +11,15 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
-/// The notices that wait for one coordinator. It finds out about further ones when it renews its requests.
+/// The maximum number of notices that wait for one coordinator. It learns of further ones when it renews its
+/// requests.
 const NEWS_MAX: usize = 4096;
 
 /// Tells a coordinator, from any thread, that it has work.
 pub(crate) struct Signal {
     pub is_raised: AtomicBool,
     pub doorbell: Arc<dyn Doorbell>,
-    /// Its transactions about which a local replica has news.
+    /// The coordinator's transactions whose state has changed at a local replica.
     pub news: Mutex<Vec<(Id, GroupId)>>,
 }
 
@@ -44,29 +45,31 @@ impl std::fmt::Debug for Signal {
 /// The node-wide state of transactions across partitions.
 #[derive(Debug, Default)]
 pub struct Transactions {
-    /// The groups whose local replicas have open parts, as long as their tokens live.
+    /// The groups whose local replicas have open transaction parts. An entry is valid while its token lives.
     groups: Mutex<SortedMap<GroupId, Weak<()>>>,
-    /// That of the coordinator which watches those.
+    /// The signal of the coordinator that watches those groups.
     pub(crate) watcher: Mutex<Option<Arc<Signal>>>,
-    /// Those of all coordinators, by the beginning of their ids.
+    /// The signals of all coordinators, by the prefix of their transaction ids.
     pub(crate) coordinators: Mutex<SortedMap<[u8; COORDINATOR_BYTES], Arc<Signal>>>,
     /// The node sets it, because front ends do not know the store.
     pub scatter: OnceLock<Scatter>,
-    /// By its first group, each class whose balances were found not to sum to zero under a barrier, and their sum.
+    /// Each class whose balances did not sum to zero under a barrier, with that sum. The key is the class's
+    /// first group.
     imbalances: Mutex<SortedMap<GroupId, u64>>,
     is_stopping: AtomicBool,
     running: AtomicUsize,
 }
 
 impl Transactions {
-    /// The local replica of `group` has open parts until the result is dropped.
+    /// Announces that the local replica of `group` has open parts, until the result is dropped.
     pub fn announce(&self, group: GroupId) -> Arc<()> {
         let token = Arc::new(());
         lock(&self.groups).insert(group, Arc::downgrade(&token));
         lock(&self.watcher).iter().for_each(|signal| signal.ring());
         token
     }
-    /// The local replica of `group` has news about a transaction, which may be another node's.
+    /// Reports that a transaction's state has changed at the local replica of `group`. The transaction may be
+    /// another node's.
     pub fn notify(&self, id: &Id, group: GroupId) {
         let Some(signal) = id.first_chunk().and_then(|name| lock(&self.coordinators).get(name).cloned())
         else {
@@ -93,7 +96,7 @@ impl Transactions {
         lock(&self.imbalances).insert(class, sum);
     }
 
-    /// Lets no further transaction begin. Returns whether all have ended.
+    /// Stops further transactions from beginning. Returns whether all have ended.
     pub fn stop(&self) -> bool {
         self.is_stopping.store(true, SeqCst);
         self.running.load(SeqCst) == 0

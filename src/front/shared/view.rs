@@ -1,4 +1,4 @@
-//! What clients are told of the node and the cluster: facts that never change while the node runs, and numbers that others publish.
+//! [`View`]: the information about the node and the cluster that clients can query. It consists of fixed facts, and of shared counters that other agents publish.
 
 use crate::batching::reply_size::Extent;
 use quorate_core::base::hex::to_hex;
@@ -14,36 +14,37 @@ pub struct Member {
     pub node: NodeId,
     /// The host that clients connect to.
     pub host: String,
-    /// Where clients reach it; 0 for a Unix socket.
+    /// The port that clients connect to; 0 for a Unix socket.
     pub port: u16,
 }
 
-/// Numbers that other agents publish. Each is written by one of them and read here.
+/// Shared counters that other agents publish. Each has one writer.
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
-    /// Who leads; 0 for nobody.
+    /// The leader's id; 0 for none.
     pub leader: SharedCounter,
     /// The current term.
     pub term: SharedCounter,
-    /// So many replicas speak to each other about each batch; 0 where only a leader speaks to the others. Moves with the members.
+    /// The number of replicas that exchange messages with each other for each batch; 0 if only a leader sends
+    /// to the others. It follows the membership.
     pub replicas: SharedCounter,
     /// The newest committed slot.
     pub committed: SharedCounter,
     /// The newest applied slot.
     pub applied: SharedCounter,
-    /// How large the store is, and what it holds; `extent.memory` counts against the bound of memory.
+    /// The size and contents of the store. `extent.memory` counts against the memory limit.
     pub extent: Extent,
     /// The group's feature level as far as this node has applied the log; 0 while it is unknown.
     pub level: SharedCounter,
     /// Keys in the store.
     pub keys: SharedCounter,
-    /// Those of them that expire.
+    /// How many of those keys expire.
     pub expiring: SharedCounter,
-    /// What this node knows of the others while it leads.
+    /// The state of the followers, while this node leads.
     pub followers: Vec<(NodeId, FollowerCounters)>,
     /// 1 once the node has loaded its state; before that commands get `-LOADING`.
     pub loaded: SharedCounter,
-    /// 1 once the node is going down: what is asked is answered, nothing more is read.
+    /// 1 once the node is shutting down: pending commands are answered, and no more are read.
     pub drain: SharedCounter,
     /// Bit `n` is set while this node has no link to node `n`.
     pub unlinked: SharedCounter,
@@ -58,15 +59,15 @@ pub struct Facts {
 pub struct View {
     /// This node's id.
     pub node: NodeId,
-    /// Names the cluster.
+    /// The cluster's id.
     pub cluster: u128,
     /// How many times this node has been started (the superblock's generation).
     pub incarnation: u64,
     /// All members, by id.
     pub members: Vec<Member>,
-    /// Where members come and go: who is in the group, and how many changes of it have been looked at.
+    /// If the membership can change: the current membership, and how many of its changes this view has seen.
     pub membership: Option<(SharedMembership, u64)>,
-    /// Bound of the store's logical bytes; 0 for none.
+    /// The limit of the store's logical bytes; 0 for none.
     pub memory_max: u64,
     /// The operating system's id of this process.
     pub process: u32,
@@ -79,18 +80,18 @@ pub struct View {
 pub(crate) struct Follower<'a> {
     /// The member that this describes.
     pub member: &'a Member,
-    /// Its log agrees, durably, up to this slot.
+    /// Its log durably matches the leader's up to this slot.
     pub matched: u64,
-    /// How long ago it was heard.
+    /// The time since its last message.
     pub silent: Duration,
-    /// It is sent a snapshot.
+    /// Whether it is being sent a snapshot.
     pub restored: bool,
 }
 
-/// A follower that was not heard for so long is not connected: an answer comes with every heartbeat.
+/// A follower that is silent for this long counts as disconnected, because it answers every heartbeat.
 const SILENT_MAX: Duration = Duration::from_secs(3);
 
-/// The version of Redis whose clients are served: what they may expect of commands and replies.
+/// The Redis version that the node reports. Clients may expect its commands and replies.
 pub const REDIS_VERSION: &str = "7.4.0";
 
 impl Member {
@@ -104,7 +105,7 @@ impl Member {
 }
 
 impl View {
-    /// Looks whether others are in the group by now.
+    /// Updates `members` if the membership has changed.
     pub(crate) fn follow(&mut self) {
         let Some((membership, seen)) = &mut self.membership else { return };
         if let Some(current) = membership.news(seen) {
@@ -114,7 +115,7 @@ impl View {
             self.members = members.map(|member| Member::at(member.id, &member.client)).collect();
         }
     }
-    /// This node's own line among the members.
+    /// This node's entry in `members`.
     pub(crate) fn own(&self) -> Option<&Member> {
         self.member(self.node)
     }
@@ -122,7 +123,7 @@ impl View {
     pub(crate) fn member(&self, node: NodeId) -> Option<&Member> {
         self.members.iter().find(|m| m.node == node)
     }
-    /// Who leads, as far as this node knows.
+    /// The leader, as far as this node knows.
     pub(crate) fn leader(&self) -> Option<NodeId> {
         match self.facts.leader.get() {
             0 => None,
@@ -133,7 +134,7 @@ impl View {
     pub(crate) fn leads(&self) -> bool {
         self.leader() == Some(self.node)
     }
-    /// The others that this node, while it leads, hears.
+    /// The followers from which this node has heard recently, while it leads.
     pub(crate) fn followers(&self, now: Instant) -> Vec<Follower<'_>> {
         let seen = |(node, counters): &(NodeId, FollowerCounters)| {
             let silent = now.since(Instant(counters.heard.get()));
@@ -143,7 +144,8 @@ impl View {
         let heard = |follower: &Follower| follower.silent < SILENT_MAX;
         self.facts.followers.iter().filter_map(seen).filter(heard).collect()
     }
-    /// The newest slot that a member is known to hold: this node's own, or, while it leads, what it hears of the others.
+    /// The newest slot that a member is known to hold. For another node it is known only while this node
+    /// leads.
     pub(crate) fn offset(&self, node: NodeId) -> u64 {
         let counters = || self.facts.followers.iter().find(|(id, _)| *id == node);
         match counters() {
@@ -158,14 +160,15 @@ impl View {
         named.push(node.0);
         to_hex(&Digest::of(&named).0[..20])
     }
-    /// Names this life of this node: 40 hexadecimal digits.
+    /// The id of this incarnation of this node: 40 hexadecimal digits.
     pub(crate) fn run_name(&self) -> String {
         let mut named = self.cluster.to_le_bytes().to_vec();
         named.push(self.node.0);
         named.extend_from_slice(&self.incarnation.to_le_bytes());
         to_hex(&Digest::of(&named).0[..20])
     }
-    /// How many other nodes have made durable what is acknowledged: a majority, without the one that says so.
+    /// How many other nodes have made an acknowledged write durable: a majority, minus the node that
+    /// acknowledges.
     pub(crate) fn replicas_of_a_write(&self) -> i64 {
         let voters =
             self.membership.as_ref().map(|(membership, _)| membership.latest().membership.voters().len());

@@ -1,18 +1,19 @@
-//! [`Tuner`]: a contextual bandit that chooses the linger, pipeline depth and size of write batches.
+//! [`Tuner`]: a contextual bandit that chooses the linger time, pipeline depth and size of write batches.
 //!
-//! The cost of a setting is its mean latency divided by its throughput, which suits open and closed loops alike. A host's speed drifts, so
-//! a trial counts only relative to the best setting just before and after it. The context is the order of magnitude of rate, command size and
-//! latency.
+//! The cost of a setting is its mean latency divided by its throughput, which suits both open-loop and
+//! closed-loop load. A trial runs another setting for one measurement period. A host's speed drifts, so a
+//! trial is compared only with the periods of the best setting just before and after it. The context is the
+//! order of magnitude of the command rate, the command size and the latency.
 
 use quorate_core::base::SortedMap;
 
-/// A change of a protocol's plain batching rule.
+/// A variation of a protocol's default batching rule.
 pub struct Setting {
     /// Its name in `adapt.batching`.
     pub name: &'static str,
-    /// How long commands wait for a batch, relative to the plain rule.
+    /// How long commands wait for a batch, relative to the default rule.
     pub linger_percent: u32,
-    /// With this many batches in flight, the next leaves only when it is full.
+    /// With this many batches in flight, the next one is sent only when it is full.
     pub depth_max: usize,
     /// The size at which a batch is full.
     pub bytes_max: usize,
@@ -20,7 +21,7 @@ pub struct Setting {
 
 const PLAIN: Setting =
     Setting { name: "plain", linger_percent: 100, depth_max: usize::MAX, bytes_max: usize::MAX };
-/// The arms. The first is the default.
+/// The arms of the bandit. The first is the default.
 pub const SETTINGS: [Setting; 5] = [
     PLAIN,
     Setting { name: "eager", linger_percent: 20, ..PLAIN },
@@ -29,32 +30,36 @@ pub const SETTINGS: [Setting; 5] = [
     Setting { name: "small", bytes_max: 32 << 10, ..PLAIN },
 ];
 
-/// A period with fewer commands says too little.
+/// A period with fewer commands is too small a sample.
 const COMMANDS_MIN: u64 = 50;
-/// Periods are joined until they last this many latencies. Answers come in bursts, and one burst more or less would otherwise look like a gain.
+/// Periods are merged until they span this many mean latencies. Replies arrive in bursts, and one burst more
+/// or less would otherwise look like a gain.
 const LATENCIES_MIN: f32 = 32.0;
-/// Gains are logarithms of cost ratios. A setting must win by `MARGIN`, and one trial is off by about `NOISE`.
+/// A gain is the logarithm of a ratio of costs. A setting must gain more than `MARGIN` to be adopted, and the
+/// error of one trial is about `NOISE`.
 const MARGIN: f32 = 0.1;
 const NOISE: f32 = 0.25;
 const TRIALS_MIN: u32 = 3;
-/// The periods between two trials, each of which lasts one period. The first is skipped, because batches of the trial are still in flight.
+/// The number of periods between two trials. A trial lasts one period. The period after it is not measured,
+/// because batches of the trial are still in flight.
 const PAUSE: u32 = 4;
-/// What trials may add to the cost, on average over all periods. After a loss, the next trial waits until this share has paid for it.
+/// The share by which trials may raise the cost, averaged over all periods. After a trial that lost, the next
+/// one waits until this allowance has made up for the loss.
 const BUDGET: f32 = 0.02;
-/// A new setting is reverted if latency exceeds its earlier value by this factor twice within so many periods.
+/// A new setting is reverted if the latency exceeds its earlier value by this factor twice within `PROBATION`
+/// periods.
 const HARM: f32 = 1.5;
 const PROBATION: u32 = 16;
-/// What was learned in a context is tested again after this many periods in it, which is at least an hour.
+/// The results for a context are discarded and measured again after this many periods in that context, which
+/// is at least an hour.
 const FORGET_AFTER: u32 = 14_400;
 
 /// The write commands that were answered in one period.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Period {
-    /// Its length.
     pub seconds: f32,
-    /// Their number.
     pub commands: u64,
-    /// Their size.
+    /// The total size of the commands.
     pub bytes: u64,
     /// The sum of their latencies.
     pub latency_us: u64,
@@ -73,7 +78,7 @@ impl Period {
     fn cost(self) -> f32 {
         (self.mean_us() * self.seconds / self.commands as f32).ln()
     }
-    /// Each feature as a logarithm to base 8.
+    /// The command rate, mean command size and mean latency, each as a logarithm to base 8.
     fn features(self) -> [f32; 3] {
         let commands = self.commands as f32;
         [commands / self.seconds, self.bytes as f32 / commands, self.mean_us()]
@@ -84,26 +89,26 @@ impl Period {
 /// What the tuner has decided.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Decision {
-    /// A setting has won.
+    /// A setting has beaten the best one and replaces it.
     Adopted {
         /// By how much it lowers the cost.
         gain_percent: f32,
-        /// In so many trials.
+        /// The number of trials that measured the gain.
         trials: u32,
     },
-    /// The new setting did harm, and the last good one is back.
+    /// The new setting raised the latency, so the previous one has been restored.
     Reverted {
-        /// The mean latency under the good one.
+        /// The mean latency under the previous setting.
         before_ms: f32,
-        /// Under the new one.
+        /// The mean latency under the reverted setting.
         after_ms: f32,
     },
     /// No other setting is worth another trial.
     Kept {
-        /// The trials that showed it.
+        /// The number of trials of the other settings.
         trials: u32,
     },
-    /// The load has changed to a kind for which another setting had won.
+    /// The load has moved to a known context whose best setting is a different one.
     Recalled,
 }
 
@@ -114,7 +119,7 @@ struct Arm {
 }
 
 impl Arm {
-    /// The mean gain over the best setting, plus so many standard errors.
+    /// The mean gain over the best setting, plus `errors` standard errors.
     fn bound(self, errors: f32) -> f32 {
         let trials = self.trials as f32;
         if self.trials == 0 {
@@ -135,13 +140,13 @@ struct Learned {
 
 #[derive(Clone, Copy)]
 enum Phase {
-    /// The best setting has run for so many periods.
+    /// The best setting has run for this many periods.
     Exploit(u32),
     Trial {
         arm: usize,
         before: f32,
     },
-    /// The best setting is measured again.
+    /// The best setting is measured again after a trial, for comparison.
     Control {
         arm: usize,
         before: f32,
@@ -156,13 +161,14 @@ enum Phase {
     },
 }
 
-/// The bandit of one class on one node.
+/// The bandit of one class (a key prefix with its own protocol) on one node.
 pub struct Tuner {
     contexts: SortedMap<[u8; 3], Learned>,
     context: [u8; 3],
     phase: Phase,
     open: Period,
-    /// The losses of trials that [`BUDGET`] has not covered yet. It outlasts contexts, so that a shifting load pays no more.
+    /// The losses of trials that [`BUDGET`] has not covered yet. It is kept across contexts, so that trials
+    /// cost no more under a shifting load.
     debt: f32,
 }
 
@@ -173,14 +179,14 @@ impl Default for Tuner {
             context: [0; 3],
             phase: Phase::Exploit(0),
             open: Period::default(),
-            // The first trial is paid for in advance.
+            // Delays the first trial until the budget covers a typical loss.
             debt: NOISE,
         }
     }
 }
 
 impl Tuner {
-    /// The position in [`SETTINGS`] for the next period.
+    /// The index in [`SETTINGS`] of the setting for the next period.
     pub fn setting(&self) -> usize {
         if let Phase::Trial { arm, .. } = self.phase { arm } else { self.contexts[&self.context].best }
     }
@@ -236,7 +242,8 @@ impl Tuner {
 
     fn exploit(&mut self, period: Period, periods: u32) -> Option<Decision> {
         let (features, best) = (period.features(), self.learned().best);
-        // A feature must be well inside the next step, or a load on the border would alternate between two contexts.
+        // Switch only when a feature is well past the boundary, or a load near the boundary would alternate
+        // between two contexts.
         if features.iter().zip(self.context).any(|(value, step)| 0.75 < (value - f32::from(step)).abs()) {
             self.context = features.map(|value| value.round() as u8);
             let known = self.contexts.entry(self.context).or_insert(Learned { best, ..Learned::default() });

@@ -1,16 +1,17 @@
-//! [`Links`]: the recent round trips to each peer, and the durations of log syncs.
+//! [`Links`]: the recent round-trip times to each peer, and the durations of log syncs.
 
 use crate::detect::Window;
 use quorate_core::base::Arrange;
 use std::collections::{BTreeMap, VecDeque};
 
-/// The measurements that are kept, which span 30 s.
+/// The number of measurements that are kept. They span 30 s.
 const KEPT: usize = 120;
-/// A high value must occur this often, so one stall does not count.
+/// A high value counts only if it occurs this often, so that a single stall is ignored.
 const REPEATS: usize = 3;
-/// The measurements that describe the present.
+/// The number of latest measurements that count as recent.
 const RECENT: usize = 8;
-/// After a longer silence, a sample holds the age of an unanswered probe and not a round trip.
+/// If a peer has been silent for longer than this, its sample holds the age of an unanswered probe instead of
+/// a round-trip time.
 const ANSWERED_MS: f32 = 300.0;
 const UNREACHABLE_MS: f32 = 1500.0;
 
@@ -28,11 +29,11 @@ impl Series {
         values.arrange_by(f32::total_cmp);
         values
     }
-    /// The highest value that recurs.
+    /// The highest value that at least `REPEATS` measurements reach.
     pub(crate) fn high(&self) -> Option<f32> {
         self.sorted(KEPT).into_iter().nth_back(REPEATS - 1)
     }
-    /// The lowest recent value. It leaves out queueing, which moves with the leader.
+    /// The lowest recent value. It excludes queueing delay, which depends on where the leader is.
     pub fn low(&self) -> Option<f32> {
         self.sorted(RECENT).first().copied()
     }
@@ -43,19 +44,19 @@ impl Series {
     }
 }
 
-/// What is known of one reachable peer.
+/// The measurements of one reachable peer.
 #[derive(Default)]
 pub struct Link {
     /// Round trips of probes.
     pub rtt: Series,
-    /// Its log syncs, as it reports them.
+    /// The durations of the peer's log syncs, as the peer reports them.
     pub sync: Series,
 }
 
 /// One node's measurements.
 #[derive(Default)]
 pub struct Links {
-    /// The peers that answer, by position.
+    /// The peers that answer, by node number.
     pub peers: BTreeMap<u8, Link>,
     /// This node's log syncs.
     pub sync: Series,
@@ -64,7 +65,7 @@ pub struct Links {
 }
 
 impl Links {
-    /// Adds a period.
+    /// Adds the measurements of one period.
     pub fn observe(&mut self, window: &Window) {
         self.sync.extend(window.flush_ms);
         self.lateness.extend(Some(window.lateness_ms));

@@ -1,4 +1,6 @@
-//! The decisions of adaptation. Nothing here does I/O or reads a clock: the node calls each part once per probe period.
+//! Decides how a node adapts its timeouts, leaders, batching and protocol to the measured network and load.
+//! Nothing here does I/O or reads a clock: the node calls each part once per period in which it probes its
+//! peers.
 //!
 //! - [`links`] summarises the probes.
 //! - [`timeouts`] fits election and view-change timeouts to them.

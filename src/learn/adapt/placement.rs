@@ -1,4 +1,5 @@
-//! Where a group's leader should be, and which replica should answer a non-member's relaxed reads.
+//! Chooses which member should lead a group, and which replica should answer the relaxed reads of a node that
+//! is not a member. Both choices minimise the latency forecast from measured round trips and load.
 
 use quorate_core::base::{Arrange, SortedMap};
 use std::collections::BTreeMap;
@@ -8,22 +9,24 @@ const GAIN_MIN: f32 = 0.2;
 const GAIN_MS_MIN: f32 = 5.0;
 /// A leader moves after the same member has been better for this many periods in a row.
 const PERIODS_MIN: u32 = 4;
-/// Of a new leader's gain, this share of the latency counts as noise.
+/// This share of the latency is subtracted from a new leader's gain as noise.
 const MARGIN: f32 = 0.02;
 /// A move pauses the group for about this many latencies.
 const PAUSE: f32 = 2.0;
-/// In costs of a move: the balance at first, the lowest one, and what a move needs in case it fails.
+/// The initial balance of a `Placer`, its lowest balance, and the reserve that a move needs in case it does
+/// not pay off. All three are multiples of the cost of one move.
 const BALANCE_FIRST: f32 = 1.5;
 const BALANCE_MIN: f32 = -8.0;
 const STAKE: f32 = 2.0;
-/// The share of a missed gain that counts toward the stake, so that a lasting gain is always taken in the end.
+/// The share of a missed gain that counts toward `STAKE`, so that a lasting gain always leads to a move in
+/// the end.
 const MISSED_SHARE: f32 = 0.3;
-/// The balance fades over this many periods, which is ten minutes.
+/// The balance decays over this many periods, which is ten minutes.
 const MEMORY: f32 = 2400.0;
 const PERIOD_MS: f32 = (crate::detect::PERIOD_US / 1000) as f32;
 /// With fewer commands per second, a move would not pay for its pause.
 const RATE_MIN: f32 = 5.0;
-/// Keeps a peer's absurd report out of the sums.
+/// A higher forecast is discarded, so that an absurd report from a peer does not distort the sums.
 const LATENCY_MS_MAX: f32 = 60_000.0;
 /// Holt's smoothing factors, and the sum of the damped trend over the next two seconds.
 const SMOOTHING_WEIGHT: f32 = 0.4;
@@ -60,19 +63,17 @@ pub struct Site {
     pub rtt_ms: BTreeMap<u8, f32>,
     /// The duration of its log syncs.
     pub sync_ms: f32,
-    /// False while it is drained or restricted.
+    /// False while the node is drained or restricted.
     pub may_lead: bool,
     /// The forecast commands per second of its clients, for its busiest groups.
     pub load: BTreeMap<u32, f32>,
 }
 
-/// One group, and the nodes that were heard recently.
+/// One group, and the measurements of the nodes that have reported recently.
 pub struct Layout<'a> {
-    /// The group's id.
     pub group: u32,
-    /// Its voters.
     pub voters: &'a [u8],
-    /// The nodes, by position.
+    /// The measurements, by node number.
     pub sites: &'a BTreeMap<u8, Site>,
 }
 
@@ -105,23 +106,27 @@ impl Layout<'_> {
 pub struct Move {
     /// The new leader.
     pub to: u8,
-    /// Under the present leader.
+    /// The latency under the current leader.
     pub before_ms: f32,
-    /// Under the new one.
+    /// The latency under the new leader.
     pub after_ms: f32,
 }
 
 /// Chooses one group's leader. Every member runs one, so that a new leader knows the history.
 ///
-/// The leader moves once staying has cost as much as a move. A load that shifts too often for that would make it worse than never moving. So
-/// moves are paid from what they have saved against the first leader, and when that is used up the leadership returns there.
+/// The leader moves once staying has cost as much latency as a move would. If the load shifts often, that
+/// rule alone would be worse than never moving. So a balance tracks the latency saved compared with the first
+/// leader, and each move is charged to it. When the balance is used up, leadership returns to the first
+/// leader.
 #[derive(Default)]
 pub struct Placer {
     first: Option<u8>,
     leader: u8,
-    /// All sums are of each period's latency.
+    /// The latency saved compared with the first leader, less the cost of moves. Like `missed`, it adds up
+    /// one mean latency per period.
     balance: f32,
-    /// What each member would have saved lately, and for how many periods in a row.
+    /// For each member, the latency that it would have saved lately as leader, and for how many periods in a
+    /// row it has been better.
     missed: SortedMap<u8, (f32, u32)>,
 }
 
@@ -195,7 +200,7 @@ mod tests {
         };
         (1..).zip(rates).map(site).collect()
     }
-    /// The leaders after node 1, when each layout lasts for so many periods.
+    /// The successive leaders after node 1, when each layout lasts `periods` periods.
     fn moves(layouts: &[&BTreeMap<u8, Site>], periods: usize) -> Vec<u8> {
         let (mut placer, mut leaders) = (Placer::default(), Vec::new());
         for sites in layouts.iter().flat_map(|sites| std::iter::repeat_n(sites, periods)) {

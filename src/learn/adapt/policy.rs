@@ -1,13 +1,13 @@
-//! [`Evidence`]: one node's own reasons for a switch of protocols. No `f` faulty members can produce them against a correct one.
+//! [`Evidence`]: the observations on which one node bases its support for a switch of protocols. `f` faulty members cannot fabricate them on a correct node.
 
 use crate::detect::Window;
 use quorate_core::base::SortedMap;
 
-/// What a permitted switch waits for.
+/// The condition on which a permitted switch takes place.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Trigger {
-    /// More than `f` primaries have failed, so the network has defeated a correct one.
+    /// More than `f` primaries have failed. At least one of them was correct, so the network is the cause.
     ViewChanges,
     /// At most `f` members have been late.
     Calm,
@@ -26,16 +26,16 @@ pub struct Evidence {
 }
 
 impl Evidence {
-    /// Collects from now on. Anything older than `window_ms` does not count.
+    /// Starts collecting at `now_ms`. Observations older than `window_ms` do not count.
     pub fn new(now_ms: u64, window_ms: u64) -> Evidence {
         Evidence { since_ms: now_ms, window_ms, failed: SortedMap::new(), late: SortedMap::new() }
     }
 
-    /// A view of `primary` has ended against its will.
+    /// Records that a view change has deposed `primary`, which did not step down voluntarily.
     pub fn note_failure(&mut self, now_ms: u64, primary: u8) {
         self.failed.insert(primary, now_ms);
     }
-    /// Notes the `members` that took longer than a view may.
+    /// Records as late the `members` that are disconnected, or whose round trip exceeded `late_ms`.
     pub fn observe(&mut self, now_ms: u64, window: &Window, members: &[u8], late_ms: f32) {
         let is_late = |it: &&crate::detect::Sample| !it.is_linked || it.rtt_ms.is_some_and(|ms| late_ms < ms);
         let late = window.samples.iter().filter(is_late).filter(|it| members.contains(&it.node));

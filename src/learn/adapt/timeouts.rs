@@ -1,8 +1,8 @@
-//! [`Rule`]: the timeout that a measured delay calls for.
+//! [`Rule`]: derives an election or view-change timeout from a measured delay.
 
-/// A new timeout exceeds the need by this factor, so that it does not change with every measurement.
+/// A new timeout exceeds the required one by this factor, so that it does not change with every measurement.
 const HEADROOM: f32 = 1.2;
-/// A timeout falls only to less than this share of its value.
+/// A timeout is lowered only if the new value is below this share of the current one.
 const FALL_BELOW: f32 = 0.8;
 
 /// The timeout must be at least `base_ms + rounds * delay`, within its bounds.
@@ -24,12 +24,12 @@ impl Rule {
         Rule { base_ms: min_ms / HEADROOM, rounds: 6.0, min_ms, max_ms }
     }
 
-    /// The delay that calls for this timeout.
+    /// The delay for which the rule would choose this timeout.
     pub fn delay_for(self, timeout_ms: u64) -> f32 {
         (timeout_ms as f32 / HEADROOM - self.base_ms) / self.rounds
     }
 
-    /// The timeout that replaces `current_ms`, if any does.
+    /// Returns a new timeout, or `None` if `current_ms` should stay.
     pub fn next(self, current_ms: u64, delay_ms: f32) -> Option<u64> {
         let (current, needed) = (current_ms as f32, self.base_ms + self.rounds * delay_ms);
         let next = (HEADROOM * needed).clamp(self.min_ms, self.max_ms).ceil();

@@ -4,12 +4,13 @@
 
 use super::kernels::{self, BLOCK, LANES, Row, Rows, read};
 
-/// The products of this many rows by this many are computed together, so that each loaded value is used several times.
+/// Dot products are computed in tiles of `TALL` rows by `WIDE` rows, so that each loaded value is used
+/// several times.
 const TALL: usize = 4;
 const WIDE: usize = 2;
-/// The coordinates that are summed in single precision.
+/// The number of coordinates that are summed in single precision before the sum moves to double precision.
 pub(super) const FLUSH_EVERY: usize = 8 * BLOCK;
-/// Products of smaller values cannot overflow such a sum.
+/// Products of values below this cannot overflow a single-precision sum of `FLUSH_EVERY` terms.
 const MAGNITUDE_MAX: f32 = 1e17;
 
 #[derive(Clone, Copy)]
@@ -40,7 +41,8 @@ impl Products {
         Products { count, centered, corners, tiles, huge: Vec::new() }
     }
 
-    /// Adds the products of all pairs of rows, relative to `center`. Those with a huge row go straight to the lower triangle of `gram`.
+    /// Adds the dot products of all pairs of rows, after subtracting `center` from each. Products that
+    /// involve a row in `huge` go straight to the lower triangle of `gram`.
     ///
     /// Without a center, an offset that all vectors share would swamp their differences.
     #[inline(always)]
@@ -70,7 +72,7 @@ impl Products {
         }
     }
 
-    /// Moves the sums in single precision to the lower triangle of `gram`.
+    /// Adds the single-precision sums to the lower triangle of `gram`, and resets them.
     #[inline(always)]
     pub fn flush(&mut self, gram: &mut [f64]) {
         for (tile, (top, left)) in self.tiles.iter_mut().zip(&self.corners) {

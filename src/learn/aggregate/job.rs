@@ -1,4 +1,4 @@
-//! [`Aggregation`]: the passes over the vectors. Each pass applies the earlier stages block by block, so no stage stores whole vectors.
+//! [`Aggregation`]: aggregates vectors in up to four passes over their coordinates. Each pass applies the earlier stages (clipping, bucketing, mixing) to one block of coordinates at a time, so no stage stores whole vectors.
 
 use super::gram::{FLUSH_EVERY, Products};
 use super::kernels::{self, BLOCK, Row, Rows, Value};
@@ -17,19 +17,20 @@ pub struct Aggregation {
     passes: Vec<Pass>,
     /// The next coordinate of the current pass.
     position: usize,
-    /// What the current pass adds up: one value per vector, or per pair.
+    /// The sums that the current pass accumulates: one per vector, or one per pair of vectors.
     sums: Vec<f64>,
     /// The factor that clips each vector.
     scales: Vec<f64>,
     /// The vectors of each bucket, if there are any. The later stages see each bucket as one vector.
     buckets: Vec<Vec<usize>>,
-    /// Whose average replaces each vector. Empty without mixing.
+    /// For each vector, the neighbours whose average replaces it. Empty without mixing.
     neighbours: Vec<Vec<usize>>,
     /// The vectors that the rule uses, by rising index.
     chosen: Vec<usize>,
-    /// Sorts the chosen vectors.
+    /// The sorting network for the chosen vectors.
     network: Vec<(usize, usize)>,
-    /// The factor of each chosen vector, or under a rule by coordinate, the number of its values that were kept.
+    /// The weight of each chosen vector. Under a coordinate-wise rule, it is the number of the vector's
+    /// values that were kept.
     weights: Vec<f64>,
     /// The distances from the aggregate, if they are known before the last pass. That pass then reads only the chosen vectors.
     distances: Option<Vec<f64>>,
@@ -37,14 +38,14 @@ pub struct Aggregation {
     /// A sum was not finite, or the aggregate is saturated, so the inputs need a check.
     pub(super) has_invalid_input: bool,
     products: Option<Products>,
-    /// How many vectors give the center of the Gram matrix, and the network that sorts them.
+    /// The number of vectors whose median is the center of the Gram matrix, and the sorting network for them.
     center: (usize, Vec<(usize, usize)>),
     stages: Stages,
     /// The current block of the previous aggregate, and of the new one.
     start: Row,
     output: Row,
     scratch: Vec<Row>,
-    /// The sums of one run of the aggregate.
+    /// The partial sums of the aggregate for one run of coordinates (see `streams`).
     run: Vec<streams::Line>,
 }
 
@@ -72,7 +73,7 @@ enum Pass {
 }
 
 impl Aggregation {
-    /// The same for a pipeline that has passed [`Pipeline::check_limits`].
+    /// Starts an aggregation of `inputs` vectors. The pipeline must have passed [`Pipeline::check_limits`].
     pub fn of(method: Pipeline, inputs: usize, dimension: usize) -> Result<Aggregation, Error> {
         use Rule::*;
         method.check(inputs)?;
@@ -116,7 +117,8 @@ impl Aggregation {
         Ok(job)
     }
 
-    /// Leaves the outcome's distances empty, unless only they would show a value that is not finite.
+    /// Leaves the outcome's distances empty, unless computing them is the only step that would detect a
+    /// non-finite input.
     pub(super) fn skip_distances(&mut self) {
         let sees_inputs = self.buckets.is_empty() && (1 < self.passes.len() || !self.is_by_coordinate());
         self.distances = sees_inputs.then(Vec::new);
@@ -127,9 +129,10 @@ impl Aggregation {
         self.position
     }
 
-    /// Processes about `coordinates` of each vector. Returns the outcome after the last step.
+    /// Processes about `coordinates` coordinates of each vector. Returns the outcome after the last step, and
+    /// panics if it is called again after that.
     ///
-    /// Every call must pass the same vectors, which [`check_vector`](super::check_vector) has accepted. Panics if it is called again after that.
+    /// Every call must pass the same vectors, which [`check_vector`](super::check_vector) has accepted.
     pub(crate) fn step(
         &mut self,
         vectors: &[&[f32]],
@@ -174,7 +177,7 @@ impl Aggregation {
         self.end_pass(pass)
     }
 
-    /// Whether a pass can take one vector after another.
+    /// Whether a pass can use the kernels of `streams`, which read one vector after another.
     fn streams(&self, pass: Pass, stages: &Stages) -> bool {
         let is_unmixed = stages.bucketed.is_empty() && stages.mixed.is_empty();
         match pass {
@@ -199,7 +202,8 @@ impl Aggregation {
             Pass::Output => {
                 let term = |(index, weight): (&usize, &f64)| {
                     let (values, scale) = (&windows[*index][range.clone()], self.scales[*index]);
-                    // Rounding each clipped value is slow. Models with a fixed radius have it, and must keep their bits.
+                    // Rounding each clipped value to `f32` is slow, so adaptive clipping skips it. Models
+                    // with a fixed radius keep the rounding, because their results must not change.
                     if self.method.arc { (values, 1.0, scale * weight) } else { (values, scale, *weight) }
                 };
                 let mut terms = Vec::from_iter(self.chosen.iter().zip(&self.weights).map(term));
@@ -311,7 +315,8 @@ impl Aggregation {
         }
     }
 
-    /// The weight that the vectors leave goes to `start`. That is only rounding, except under centered clipping.
+    /// Computes the weighted sum of the chosen rows. Under centered clipping, the weight that is missing to a
+    /// total of 1 goes to `start`. Under other rules it is only a rounding error.
     #[inline(always)]
     fn weighted(&mut self, rows: Rows<'_>) {
         let (count, rest) = (self.chosen.len(), 1.0 - self.weights.iter().sum::<f64>());
@@ -341,7 +346,7 @@ impl Aggregation {
         let (low, high) =
             unsorted.as_ref().map_or((&kept[0], &kept[kept.len() - 1]), |(low, high)| (low, high));
         for (weight, index) in self.weights.iter_mut().zip(&self.chosen) {
-            // The padding is always within the bounds.
+            // The zero padding always counts as within the bounds, so subtract it.
             *weight +=
                 f64::from(kernels::count_within(rows.get(*index), low, high)) - (BLOCK - length) as f64;
         }
@@ -402,7 +407,8 @@ impl Aggregation {
         self.chosen = chosen;
     }
 
-    /// Traces the rule's weights back through mixing and clipping.
+    /// Computes the weight of each input, by tracing the rule's weights back through mixing, bucketing and
+    /// clipping.
     fn input_weights(&self) -> Vec<f64> {
         let total = if self.is_by_coordinate() { self.weights.iter().sum::<f64>().max(1.0) } else { 1.0 };
         let mut weights = vec![0.0; self.scales.len()];

@@ -1,4 +1,5 @@
-//! Loops over one block of coordinates. They are inlined into `InstructionSet::run`, where the compiler vectorises them.
+//! The inner loops of vector aggregation, each over one block of coordinates. They are inlined into
+//! `InstructionSet::run`, where the compiler vectorises them.
 
 use super::simd::{prefetch_ahead, prefetch_next};
 
@@ -9,7 +10,7 @@ pub(super) const LANES: usize = 16;
 /// Sums over rows are made for this many coordinates at a time, which stay in registers.
 const STRIP: usize = 64;
 
-/// A float32 at any address, so that inputs are read where they lie.
+/// The bytes of a float32, without alignment, so that inputs can be read in place.
 pub(super) type Value = [u8; 4];
 pub(super) type Block = [Value; BLOCK];
 
@@ -26,7 +27,7 @@ pub(super) struct Row(pub [f32; BLOCK]);
 impl Row {
     pub const ZERO: Row = Row([0.0; BLOCK]);
 
-    /// Up to a block of values.
+    /// A row of up to `BLOCK` values, padded with zeros.
     pub fn padded(values: &[Value]) -> Row {
         let mut row = Row::ZERO;
         row.0.iter_mut().zip(values).for_each(|(to, value)| *to = read(*value));
@@ -50,7 +51,8 @@ impl Row {
         }
     }
 
-    /// Adding zero keeps the loop from becoming a call of `memcpy`, and turns -0 into 0.
+    /// Copies a block into the row. Adding zero keeps the loop from becoming a call of `memcpy`, and turns -0
+    /// into 0.
     #[inline(always)]
     pub fn load(&mut self, block: &Block) {
         self.map(block, |value| value + 0.0);
@@ -60,9 +62,9 @@ impl Row {
 /// The current block of every vector.
 #[derive(Clone, Copy)]
 pub(super) enum Rows<'a> {
-    /// In the inputs, from this coordinate on.
+    /// The blocks are read from the inputs, starting at this coordinate.
     Inputs(&'a [&'a [Value]], usize),
-    /// After padding, clipping or mixing.
+    /// The blocks are copies, after padding, clipping or mixing.
     Staged(&'a [Row]),
 }
 
@@ -114,7 +116,7 @@ fn add_terms<const N: usize>(sums: &mut [f64; BLOCK], terms: [(&Block, f64); N])
     }
 }
 
-/// Sets each of `averages` to that of its bucket.
+/// Sets each row of `averages` to the average of the rows in its bucket.
 #[inline(always)]
 pub(super) fn average(averages: &mut [Row], rows: Rows<'_>, buckets: &[Vec<usize>]) {
     for (row, bucket) in averages.iter_mut().zip(buckets) {
@@ -263,7 +265,8 @@ pub(super) fn total(lanes: &[f32; LANES]) -> f64 {
     (sums[0] + sums[2]) + (sums[1] + sums[3])
 }
 
-/// The product of two blocks relative to `center`. No finite input overflows it.
+/// The dot product of two blocks after subtracting `center`, in double precision. No finite input overflows
+/// it.
 #[inline(always)]
 pub(super) fn wide_dot(left: &Block, right: &Block, center: &Block) -> f64 {
     let mut sums = [0.0f64; LANES];

@@ -20,10 +20,12 @@ pub use job::Aggregation;
 pub use kernels::BLOCK;
 pub use pipeline::Pipeline;
 
-/// The most vectors of one aggregation. Most rules cost the square of their number per coordinate.
+/// The maximum number of vectors in one aggregation. For most rules, the cost per coordinate is quadratic in
+/// that number.
 pub const VECTORS_MAX: usize = 256;
 
-/// How `n` vectors, of which `f` may be arbitrary, become one. Stored models name a rule by its position here.
+/// How to combine `n` vectors, of which `f` may be arbitrary, into one. Stored models identify a rule by its
+/// index in this enum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Rule {
     /// The average. It tolerates no faulty vector.
@@ -141,7 +143,7 @@ impl Rule {
         ][self as usize]
     }
 
-    /// The rule with this name, in either case.
+    /// The rule with this name, ignoring case.
     pub fn named(name: &str) -> Option<Rule> {
         Rule::ALL.into_iter().find(|rule| rule.name().eq_ignore_ascii_case(name))
     }

@@ -1,4 +1,4 @@
-//! [`Pipeline`]: a rule with the stages before it, and the numbers of vectors that it takes.
+//! [`Pipeline`]: an aggregation rule with the stages that run before it, and the checks of how many vectors it needs.
 
 use super::{Error, Method, Rule, VECTORS_MAX, subsets};
 
@@ -13,7 +13,7 @@ pub struct Pipeline {
     pub arc: bool,
     /// The vectors are shuffled, and averaged in buckets of this size (Karimireddy et al. 2022). It is at least 1.
     pub bucket: usize,
-    /// Decides that shuffle.
+    /// The seed of the shuffle for bucketing.
     pub seed: u64,
     /// The index of the vector that [`Rule::Monna`] trusts.
     pub trusted: usize,
@@ -94,7 +94,7 @@ impl Pipeline {
             Rule::Smea => {
                 let subsets =
                     (0..f).fold(1, |count, at| (count * (n - at) / (at + 1)).min(subsets::WORK_MAX));
-                // A few of the subsets are an improvement, and need a bisection.
+                // Only a few subsets improve on the best so far, and each of those needs a bisection.
                 (subsets + 5 * subsets::BISECTIONS) * (n - f).pow(3)
             }
             _ => 0,

@@ -1,12 +1,14 @@
-//! The decisions that need only the Gram matrix: neighbours, Krum scores, and the weights of the geometric median. Ties go to the lower index.
+//! The parts of robust aggregation that need only the Gram matrix of the vectors: nearest neighbours, Krum
+//! scores, and the weights of the geometric median. Ties go to the lower index.
 
 use quorate_core::base::Arrange;
 
 const WEISZFELD_STEPS_MAX: usize = 200;
-/// Weiszfeld's method divides by distances, so it counts none as less than this fraction of the median one.
+/// Weiszfeld's method divides by distances, so each distance is raised to at least this fraction of the
+/// median distance.
 const SMOOTHING: f64 = 1e-7;
 
-/// The products of all pairs of vectors, relative to a common center.
+/// The dot products of all pairs of vectors, relative to a common center.
 pub(super) struct Gram<'a> {
     /// `count` rows of `count` values, of which the lower triangle is filled.
     pub products: &'a [f64],
@@ -57,7 +59,8 @@ impl Gram<'_> {
         (0..self.count).map(|i| (self.product(i, i) - 2.0 * with_mean[i] + of_mean).max(0.0).sqrt()).collect()
     }
 
-    /// The weights whose sum of vectors is the geometric median. The search starts at the center, which no outlier can move far.
+    /// The weights for which the weighted sum of the vectors is the geometric median. The search starts at
+    /// the center, which no outlier can move far.
     pub fn geometric_median(&self) -> Vec<f64> {
         let all = || 0..self.count;
         let mut weights = vec![0.0; self.count];

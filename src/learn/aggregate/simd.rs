@@ -1,4 +1,4 @@
-//! Runs one piece of portable code, compiled once for each instruction set.
+//! Compiles portable code once for each SIMD instruction set, and selects the version at run time.
 
 /// The instruction sets that the kernels are compiled for.
 #[derive(Clone, Copy, Debug)]
@@ -11,7 +11,7 @@ pub(crate) enum InstructionSet {
 }
 
 impl InstructionSet {
-    /// Those that this processor has, with the fastest last.
+    /// The instruction sets that this processor supports, with the fastest last.
     pub fn available() -> impl Iterator<Item = InstructionSet> {
         let all = [
             Some(InstructionSet::Portable),
@@ -23,7 +23,7 @@ impl InstructionSet {
         all.into_iter().flatten()
     }
 
-    /// Starts loading a block into the cache. The processor does not follow as many streams as there are vectors by itself.
+    /// Starts loading a block into the cache. The hardware prefetcher cannot track one stream per vector.
     #[inline(always)]
     pub fn prefetch(self, block: &super::kernels::Block) {
         #[cfg(target_arch = "x86_64")]
@@ -42,7 +42,7 @@ impl InstructionSet {
         let _ = block;
     }
 
-    /// Only code that is inlined into `kernel` uses the instruction set.
+    /// Runs `kernel` with this instruction set enabled. Only code that is inlined into `kernel` uses it.
     #[inline(always)]
     pub fn run(self, kernel: impl FnOnce()) {
         match self {

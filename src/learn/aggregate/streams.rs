@@ -1,13 +1,17 @@
-//! Kernels for passes that need no staged rows. They read long runs of few vectors at a time, which the processor prefetches much better
-//! than one block of each. For the same terms, the results have the bits of those in `kernels`.
+//! Aggregation kernels that read the input vectors in place, for passes that need no clipped or mixed copies
+//! of them. They read long runs of coordinates from a few vectors at a time, which the processor prefetches
+//! much better than one block of each vector. For the same terms, the results are bit-identical to those of
+//! `kernels`.
 
 use super::kernels::{BLOCK, LANES, Value, read};
 
-/// The coordinates of one run.
+/// The number of coordinates in one run.
 pub(super) const RUN: usize = 128 * BLOCK;
-/// The vectors that a sum reads together. Each further group loads and stores the partial sums again.
+/// The number of vectors that a sum reads together. Each further group loads and stores the partial sums
+/// again.
 const TERMS: usize = 10;
-/// The vectors whose distances are measured together, and how many values ahead all vectors are prefetched.
+/// `GROUP` is the number of vectors whose distances are measured together. `AHEAD` is the prefetch distance,
+/// in values.
 pub(super) const GROUP: usize = 5;
 pub(super) const AHEAD: usize = 64;
 

@@ -1,15 +1,18 @@
-//! The rules that search for the vectors which lie closest together: MDA, SMEA and CAF. They need only the Gram matrix.
+//! The aggregation rules that search for the vectors which lie closest together: MDA (minimum-diameter
+//! averaging), SMEA (smallest maximum eigenvalue averaging) and CAF (covariance-bound agnostic filter). They
+//! need only the Gram matrix.
 //!
-//! The linear algebra is written out, because a library promises no fixed order of its sums, and replicas must get the same bits.
+//! The linear algebra is written out, because a library promises no fixed order of its sums, and replicas
+//! must get the same bits.
 
 use super::select::Gram;
 use quorate_core::base::Arrange;
 
-/// The most operations of a search, which runs in one step of its shard.
+/// The maximum number of operations in a search. A search cannot be interrupted, so it holds up its shard.
 pub(super) const WORK_MAX: u64 = 1 << 25;
 pub(super) const BISECTIONS: u64 = 36;
 
-/// The steps of the power method in each turn of CAF.
+/// The steps of the power method in each iteration of CAF.
 pub(super) fn power_steps(n: u64, f: u64) -> u64 {
     ((1 << 20) / (f * n * n)).clamp(40, 500)
 }
@@ -64,7 +67,8 @@ impl Gram<'_> {
         all[best.1 * size..][..size].to_vec()
     }
 
-    /// CAF's weights. Each turn removes a vector, and the turn with the lowest top eigenvalue counts.
+    /// CAF's weights. Each iteration removes a vector. The result is the weights of the iteration with the
+    /// lowest top eigenvalue.
     pub fn filter(&self, faulty: usize) -> Vec<f64> {
         let count = self.count;
         let (all, mut matrix): (Vec<usize>, _) = ((0..count).collect(), Vec::new());
@@ -101,7 +105,8 @@ impl Gram<'_> {
     }
 }
 
-/// Only dropping an end of the farthest pair can lower the diameter, so there are 2^f cases. Ties keep the lower indices.
+/// Searches for the `left` further vectors to drop so that the rest have the smallest diameter. Only dropping
+/// an end of the farthest pair can lower the diameter, so there are 2^f cases. Ties keep the lower indices.
 fn drop_ends(pairs: &[(f64, [usize; 2])], left: usize, dropped: &mut [bool], best: &mut (f64, Vec<bool>)) {
     let Some(at) = pairs.iter().position(|(_, [i, j])| !dropped[*i] && !dropped[*j]) else { return };
     let (diameter, ends) = pairs[at];
@@ -128,7 +133,7 @@ fn combinations(count: usize, size: usize) -> Vec<usize> {
     all
 }
 
-/// They are if `bound * I - matrix` has a Cholesky factor.
+/// Whether all eigenvalues are below `bound`, which holds if `bound * I - matrix` has a Cholesky factor.
 fn are_eigenvalues_below(bound: f64, matrix: &[f64], size: usize, factor: &mut [f64]) -> bool {
     for i in 0..size {
         let (above, row) = factor.split_at_mut(i * size);

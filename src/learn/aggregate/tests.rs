@@ -1,11 +1,11 @@
-//! The rules against their definitions, across instruction sets, and under extreme inputs.
+//! Tests the aggregation rules against their definitions, across instruction sets, and under extreme inputs.
 
 use super::simd::InstructionSet;
 use super::*;
 
 type Vector = Vec<f64>;
 
-/// Values from -1 to 1 plus `offset`, with another spread for each vector.
+/// Values from -1 to 1 plus `offset`, with a different spread for each vector.
 fn vectors(count: usize, dimension: usize, offset: f32) -> Vec<Vec<f32>> {
     let mut state = (count * 1000 + dimension) as u64;
     let mut draw = || {

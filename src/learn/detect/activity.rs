@@ -9,7 +9,6 @@ const WAITING_MAX: usize = 128;
 /// How one worker's vector relates to the aggregate of its round.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct WorkerSample {
-    /// The worker's number.
     pub worker: u16,
     /// The Euclidean distance from the aggregate.
     pub distance: f64,
@@ -29,19 +28,16 @@ pub struct Round {
 /// What one connection has sent in about a second.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct ClientSample {
-    /// Its id in `CLIENT LIST`.
+    /// The connection's id in `CLIENT LIST`.
     pub client: u64,
-    /// Its address.
     pub address: String,
-    /// The number of commands.
     pub commands: u64,
-    /// The number of bytes.
     pub bytes: u64,
     /// Failed authentications and protocol errors.
     pub errors: u64,
 }
 
-/// The queues of one node. All clones are the same queues.
+/// The queues of one node. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct Activity {
     /// From the stores.
@@ -66,7 +62,6 @@ impl<T> Queue<T> {
         self.0.0.load(Ordering::Relaxed)
     }
 
-    /// Adds a value.
     pub fn push(&self, value: T) {
         let mut waiting = self.0.1.lock().unwrap_or_else(PoisonError::into_inner);
         if waiting.len() == WAITING_MAX {

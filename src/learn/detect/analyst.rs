@@ -1,4 +1,8 @@
-//! [`Analyst`]: everything that one node concludes from its own measurements and from its peers' opinions.
+//! [`Analyst`]: decides which nodes, links, gradient workers and clients one node suspects, from its own measurements and its peers' opinions.
+//!
+//! An opinion is the anomaly score that one node (the observer) gives to one peer. A row holds all opinions
+//! of one observer. A signal is one measured quantity, such as latency. Nodes are identified by their
+//! position, which is their number in status and metrics.
 
 use super::activity::{ClientSample, Round};
 use super::clients::Clients;
@@ -13,18 +17,18 @@ use super::workers::Workers;
 use super::{contains, explain, nodes_of};
 use quorate_core::base::{Arrange, SortedMap};
 
-/// A row without news is sent once in this many periods. A row that is older than `ROW_US_MAX` no longer counts.
+/// A row without a notable score is sent only once in this many periods. A row that is older than
+/// `ROW_US_MAX` no longer counts.
 const QUIET_PERIODS: u32 = 4;
 const ROW_US_MAX: u64 = 3_000_000;
 /// A link is reported once it has been accused for this many periods, because the observers of a faulty node do not all agree at once.
 const LINK_PERIODS: u32 = 8;
-/// A suspicion takes a new cause once that has lasted for this many periods.
+/// The reported cause of a suspicion changes only after the new cause has lasted for this many periods.
 const CAUSE_PERIODS: u32 = 4;
 
 /// Something that can be suspected.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Subject {
-    /// A node.
     Node(u8),
     /// The link between two nodes, the lower one first.
     Link([u8; 2]),
@@ -34,10 +38,10 @@ pub enum Subject {
     Client(u64),
 }
 
-/// What this node remembers of its own opinion on a peer.
+/// The state behind this node's opinion of a peer.
 #[derive(Default)]
 struct Peer {
-    /// The moving averages of the evidence. They choose the cause.
+    /// The moving average of each signal's evidence. The averages decide which cause is reported.
     averages: [f32; SIGNALS],
     /// The last anomalous value of each signal, and its usual value.
     anomalies: [(f32, f32); SIGNALS],
@@ -45,17 +49,17 @@ struct Peer {
     suspected: Option<usize>,
 }
 
-/// A verdict over time.
+/// The history of a verdict that has lasted for one or more periods.
 struct Case {
     verdict: Verdict,
     cause: Cause,
     since: u64,
     periods: u32,
-    /// For how many periods the verdict has had another cause.
+    /// For how many periods the verdict's cause has differed from `cause`.
     disputed: u32,
 }
 
-/// See the module.
+/// The fault detection of one node. See the module documentation.
 pub struct Analyst {
     detector: Box<dyn Detector>,
     features: Features,
@@ -63,7 +67,7 @@ pub struct Analyst {
     peers: SortedMap<u8, Peer>,
     workers: Workers,
     clients: Clients,
-    /// The newest row of each other node, and when it came.
+    /// The newest row of each other node, and when it arrived.
     received: SortedMap<u8, (u64, Vec<Opinion>)>,
     /// The scores that a user has posted, and when each expires.
     external: SortedMap<u8, (u64, f32)>,
@@ -73,12 +77,11 @@ pub struct Analyst {
     cases: SortedMap<Subject, Case>,
     members: Members,
     now: Now,
-    /// Periods until the own row is sent again.
+    /// The number of periods until this node's row is sent again.
     quiet: u32,
 }
 
 impl Analyst {
-    /// An analyst that knows nothing yet.
     pub fn new(kind: DetectorKind, seed: u64) -> Analyst {
         Analyst {
             detector: kind.build(seed),
@@ -98,7 +101,7 @@ impl Analyst {
         }
     }
 
-    /// Takes a message that another node's `step` has returned. An invalid one is ignored.
+    /// Handles a message that another node's `step` has returned. An invalid one is ignored.
     pub fn receive(&mut self, from: u8, payload: &[u8]) {
         if !contains(self.members.voters, from) || from == self.members.me {
             return;
@@ -110,22 +113,23 @@ impl Analyst {
         }
     }
 
-    /// Takes a user's score of a node, from 0 to 1. It counts for `lifetime_us`, and is not passed on to other nodes.
+    /// Records a user's score of a node, from 0 to 1. It counts for `lifetime_us`, and is not passed on to
+    /// other nodes.
     pub fn post_score(&mut self, node: u8, score: f32, lifetime_us: u64) {
         self.external.insert(node, (self.now.us + lifetime_us, score));
     }
 
-    /// Takes an aggregated round of a model.
+    /// Scores the workers of an aggregated round of a model.
     pub fn observe_round(&mut self, round: &Round) {
         self.workers.observe(self.now, round);
     }
 
-    /// Takes what a client connection has sent.
+    /// Records the traffic of a client connection.
     pub fn observe_client(&mut self, sample: &ClientSample) {
         self.clients.observe(sample);
     }
 
-    /// Takes the next window of this node's sensor. Returns the messages to send to all other members.
+    /// Processes the next window of this node's sensor. Returns the messages to send to all other members.
     pub fn step(&mut self, window: &Window, members: Members) -> Vec<Vec<u8>> {
         for node in nodes_of(self.members.nodes & !members.nodes) {
             self.features.forget(node);
@@ -140,13 +144,13 @@ impl Analyst {
             .samples
             .iter()
             .zip(&readings)
-            .map(|(sample, readings)| self.opine(sample, readings))
+            .map(|(sample, readings)| self.form_opinion(sample, readings))
             .collect();
         let mut messages = Vec::new();
         let is_notable = opinions.iter().any(|opinion| THRESHOLD / 3.0 < opinion.score);
         if contains(members.voters, members.me) && (is_notable || self.quiet == 0) {
             messages.push(Message::Opinions(opinions.clone()).encode());
-            // The row after a notable one withdraws it.
+            // After a row with a notable score, send the next row too, so that it can withdraw the score.
             self.quiet = if is_notable { 1 } else { QUIET_PERIODS };
         }
         self.quiet = self.quiet.saturating_sub(1);
@@ -157,7 +161,7 @@ impl Analyst {
         messages
     }
 
-    fn opine(&mut self, sample: &Sample, readings: &Readings) -> Opinion {
+    fn form_opinion(&mut self, sample: &Sample, readings: &Readings) -> Opinion {
         let (node, rtt_ms) = (sample.node, sample.rtt_ms.filter(|_| sample.silence_ms < UNREACHABLE_MS));
         let (peer, cause, value) =
             (self.peers.entry(node).or_default(), Cause::Unreachable, sample.silence_ms);
@@ -182,7 +186,8 @@ impl Analyst {
         let threshold = if peer.suspected.is_some() { THRESHOLD / 2.0 } else { THRESHOLD };
         peer.suspected = (threshold <= score.value).then_some(signal);
         if peer.suspected.is_none() && UNREACHABLE_MS / 2.0 < sample.silence_ms {
-            // Other observers may be a period ahead. This one must not seem to reach the peer meanwhile.
+            // Other observers may be a period ahead and already report the peer as unreachable. Until this
+            // node does too, it must not appear to reach the peer.
             return Opinion { score: THRESHOLD / 2.0, ..unreachable };
         }
         let (value, usual) = peer.anomalies[signal];

@@ -1,8 +1,11 @@
-//! An autoencoder over the last four seconds of one signal, with one more output that forecasts the signal. All signals share it.
+//! A fault detector that runs an autoencoder over the last four seconds of one signal, such as a peer's
+//! latency. One extra output forecasts the signal. All signals share the network. Its inputs are robust
+//! z-scores, called evidence.
 //!
-//! It learns to reconstruct healthy windows only, so the reconstruction error measures a fault that is present. The forecast flags a
-//! disk or link that is getting worse. A healthy cluster shows no faults to learn a forecast from, so training mixes generated steps
-//! and ramps with the node's own healthy windows.
+//! It learns to reconstruct only healthy windows, so the reconstruction error measures a fault that is
+//! already present. The forecast flags a disk or link that is getting worse. A healthy cluster shows no
+//! faults to learn a forecast from, so training mixes generated steps and ramps with the node's own healthy
+//! windows.
 
 use super::detector::{Detector, EVIDENCE_MAX, Evidence, NORMAL_MAX, SIGNALS, Score, shift_in};
 use super::features::{DISK, LATENCY};
@@ -13,19 +16,20 @@ use std::collections::VecDeque;
 use std::sync::OnceLock;
 
 const WINDOW: usize = 16;
-/// The forecast is the mean of the second half of this many following periods.
+/// The number of periods that follow a window in training. The forecast predicts the mean of their second
+/// half.
 const FUTURE: usize = 16;
 const HIDDEN: usize = 8;
-/// The reconstruction, then the forecast.
+/// The outputs are the reconstructed window, followed by the forecast.
 const OUTPUTS: usize = WINDOW + 1;
-/// Each unit has its weights and then its bias.
+/// The number of the encoder's parameters. Each unit stores its weights and then its bias.
 const ENCODER: usize = HIDDEN * (WINDOW + 1);
 const PARAMETERS: usize = ENCODER + OUTPUTS * (HIDDEN + 1);
 
-/// The mean reconstruction error and the forecast that are a suspicion, in units of evidence.
+/// The mean reconstruction error and the forecast at which a peer is suspected, in units of evidence.
 const ERROR_LIMIT: f32 = 2.6;
 const FORECAST_LIMIT: f32 = 5.0;
-/// The weight of the forecast in the loss, beside that of each reconstructed value.
+/// The weight of the forecast in the loss, relative to the weight of each reconstructed value.
 const FORECAST_WEIGHT: f32 = 4.0;
 
 const INITIAL_STEPS: usize = 60_000;
@@ -34,7 +38,7 @@ const LOCAL_STEPS: usize = 128;
 const LOCAL_RATE: f32 = 0.001;
 const EXAMPLES_MAX: usize = 256;
 
-/// A window and its future.
+/// A window, followed by the periods to forecast.
 type Series = [f32; WINDOW + FUTURE];
 
 #[derive(Clone)]
@@ -70,7 +74,7 @@ impl Network {
 
     fn score(&self, window: &[f32]) -> Score {
         let (input, _, output) = self.forward(window);
-        // Only evidence beyond the reconstruction counts.
+        // Only the amount by which the input exceeds the reconstruction counts as error.
         let excess = input.iter().zip(output).map(|(value, output)| (value - output.max(0.0)).max(0.0));
         let error = EVIDENCE_MAX * excess.sum::<f32>() / WINDOW as f32 / ERROR_LIMIT;
         let forecast = EVIDENCE_MAX * output[WINDOW] / FORECAST_LIMIT;
@@ -93,7 +97,8 @@ fn descend(parameters: &mut [f32], input: &[f32], errors: &[f32], rate: f32) {
     }
 }
 
-/// Noise with short bursts, a step, or a ramp. Also returns whether it is healthy.
+/// Generates a training series: noise with short spikes, a step, or a ramp. Also returns whether it is
+/// healthy.
 fn generate(random: &mut Random) -> (Series, bool) {
     let noise = random.between(0.0, 1.0);
     let mut series: Series = std::array::from_fn(|_| noise * random.normal());
@@ -135,7 +140,7 @@ fn initial() -> Network {
 #[derive(Default)]
 struct History {
     signals: [Series; SIGNALS],
-    /// Periods since the last suspicion or the last example.
+    /// The number of periods since the peer was last suspected, or last supplied a training example.
     unused: usize,
 }
 
@@ -160,7 +165,8 @@ impl Detector for Autoencoder {
         let (history, mut worst) = (self.peers.entry(peer).or_default(), Score::default());
         for (series, value) in history.signals.iter_mut().zip(evidence) {
             shift_in(series, *value);
-            // A quiet window scores zero whatever the parameters are, so no update can make it a suspicion.
+            // A quiet window scores zero whatever the parameters are, so no poisoned model update can make it
+            // look suspicious.
             if series[FUTURE..].iter().any(|value| NORMAL_MAX / 2.0 < *value) {
                 let score = self.network.score(&series[FUTURE..]);
                 worst = if worst.value < score.value { score } else { worst };

@@ -1,8 +1,9 @@
-//! [`Baseline`]: the median and the spread of a feature's history.
+//! [`Baseline`]: the median and the spread of the recent history of one measured quantity, for fault detection.
 
 const SAMPLES_MAX: usize = 61;
 const SAMPLES_MIN: usize = 8;
-/// At most one of this many values is kept, so the samples span about ten minutes.
+/// The largest sampling interval: in the steady state one of this many values is kept, so the samples span
+/// about ten minutes.
 const STRIDE_MAX: u32 = 40;
 /// Anomalous values are left out for this many periods in a row, which is ten minutes. After that they are the new normal.
 const ANOMALOUS_MAX: u32 = 2400;

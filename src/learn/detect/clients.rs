@@ -1,4 +1,5 @@
-//! Scores the clients of this node, once a second. No other node sees them, so no observers are combined.
+//! Detects clients of this node that flood it or cause many errors, once a second. No other node sees these
+//! clients, so this node's score alone decides.
 //!
 //! A host is suspected above three failed authentications or protocol errors a second.
 
@@ -11,11 +12,12 @@ use super::sensor::Now;
 use quorate_core::base::SortedMap;
 
 const STEP_US: u64 = 1_000_000;
-/// The most connections, and the most hosts, that are followed.
+/// The maximum number of connections, and of hosts, that are tracked.
 const TRACKED_MAX: usize = 4096;
 /// A connection is forgotten after this many idle seconds.
 const IDLE_MAX: u32 = 60;
-/// A flood is this many times the connection's usual rate and the median rate of the others, and at least `FLOOD_RATE_MIN`.
+/// A connection floods if its rate is this many times both its usual rate and the median rate of the others,
+/// and at least `FLOOD_RATE_MIN`.
 const FLOOD_FACTOR: f32 = 10.0;
 const FLOOD_RATE_MIN: f32 = 2000.0;
 /// The usual rate is known after this many active seconds.
@@ -26,7 +28,7 @@ const OTHERS_MIN: usize = 2;
 struct Connection {
     address: String,
     commands: u64,
-    /// Commands per second in the last step, and usually.
+    /// Commands per second in the last step. `usual` is the moving average.
     rate: f32,
     usual: f32,
     active: u32,
@@ -104,7 +106,7 @@ impl Clients {
 }
 
 impl Connection {
-    /// Returns whether to keep following it.
+    /// Updates the alarm and the usual rate. Returns whether to keep tracking the connection.
     fn step(&mut self, now: Now, typical: Option<f32>) -> bool {
         let limit = typical.map(|typical| FLOOD_RATE_MIN.max(FLOOD_FACTOR * typical.max(self.usual)));
         let evidence =
@@ -113,11 +115,11 @@ impl Connection {
         self.idle = if self.rate == 0.0 { self.idle + 1 } else { 0 };
         if self.idle == 0 && evidence <= NORMAL_MAX {
             self.active = (self.active + 1).min(IDLE_MAX);
-            // A flood that begins while all clients are busy must not become usual.
+            // A flood that begins while all clients are busy must not become the usual rate.
             let rate = if self.active <= ACTIVE_MIN { self.rate } else { self.rate.min(2.0 * self.usual) };
             self.usual += (rate - self.usual) / self.active as f32;
         }
-        // Short connections must not fill the table.
+        // Forget short-lived connections sooner, so that they do not fill the table.
         self.idle < IDLE_MAX.min(1 + 8 * self.active.saturating_sub(1))
     }
 }

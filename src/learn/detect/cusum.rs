@@ -7,7 +7,7 @@ use super::report::THRESHOLD;
 use super::sensor::Now;
 use quorate_core::base::SortedMap;
 
-/// The largest step up. It takes six of them to reach `LIMIT`.
+/// The most that the sum rises in one period. It takes six such periods to reach `LIMIT`.
 const RISE_MAX: f32 = 4.0;
 const LIMIT: f32 = 23.0;
 /// The sum falls slowly at first, so that an intermittent fault adds up, and fast after this many normal values in a row.
@@ -39,7 +39,8 @@ impl Sum {
     }
 }
 
-/// A cumulative sum that stays raised until its score has fallen to half the threshold.
+/// An alarm over a cumulative sum. It is raised when the score reaches the threshold, and stays raised until
+/// the score has fallen to half of that.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Alarm {
     sum: Sum,
@@ -52,7 +53,7 @@ impl Alarm {
         let held = self.since.filter(|_| THRESHOLD / 2.0 < score);
         self.since = held.or((THRESHOLD <= score).then_some(now.clock_ms));
     }
-    /// The score, and since when it is raised.
+    /// If the alarm is raised, its score and the time at which it was raised.
     pub fn raised(&self) -> Option<(f32, u64)> {
         self.since.map(|since| (self.sum.score().max(THRESHOLD), since))
     }

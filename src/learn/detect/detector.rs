@@ -1,4 +1,4 @@
-//! [`Detector`]: decides from a series of [`Evidence`] whether a peer is faulty or has only had a bad moment.
+//! [`Detector`]: decides from a series of [`Evidence`] (z-scores of a peer's measurements) whether the peer is faulty or has only had a brief anomaly.
 
 use super::autoencoder::Autoencoder;
 use super::cusum::Cusum;
@@ -18,13 +18,13 @@ pub(crate) type Evidence = [f32; SIGNALS];
 pub(crate) struct Score {
     /// From 0 to 1. See [`THRESHOLD`](super::THRESHOLD).
     pub value: f32,
-    /// It comes from where the evidence is heading.
+    /// Whether the score comes from a forecast instead of the current evidence.
     pub is_forecast: bool,
 }
 
 /// Scores the peers of one node.
 pub(crate) trait Detector: Send {
-    /// Takes the next evidence of a peer. It is called once per period and peer.
+    /// Scores a peer, given its next evidence. Called once per period and peer.
     fn score(&mut self, peer: u8, evidence: &Evidence) -> Score;
     /// Drops the recent evidence of a peer.
     fn forget(&mut self, peer: u8);

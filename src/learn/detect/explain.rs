@@ -1,10 +1,10 @@
-//! Puts the verdict on a node or a link into words.
+//! Writes the explanation, for operators, of why a node or a link is suspected.
 
 use super::matrix::Verdict;
 use super::report::{Cause, Opinion};
 use quorate_core::base::Arrange;
 
-/// `name` gives the id of the node at a position.
+/// Explains a verdict on a node. `name` maps a node's position (its number in status and metrics) to its id.
 pub(super) fn node(verdict: &Verdict, cause: Cause, name: &dyn Fn(u8) -> u32) -> String {
     let what = match (cause, typical(verdict, cause)) {
         (Cause::Split, _) => "it answers some nodes, but not a quorum of observers".to_string(),
@@ -21,7 +21,8 @@ pub(super) fn link(ends: [u8; 2], verdict: &Verdict, cause: Cause, name: &dyn Fn
     format!("between nodes {one} and {other}, {what} (seen by {seen}); too few observers accuse either node")
 }
 
-/// The accusation with the median value among those with this cause, or else any.
+/// The accusation with the median value among those with this cause. If none has this cause, the first
+/// accusation.
 fn typical(verdict: &Verdict, cause: Cause) -> Option<Opinion> {
     let all = || verdict.accusations.iter().map(|(_, opinion)| *opinion);
     let mut fitting: Vec<Opinion> = all().filter(|opinion| opinion.cause == cause).collect();

@@ -1,10 +1,13 @@
-//! Turns measurements into [`Evidence`]: robust z-scores, which mean the same for every peer and every cluster.
+//! Turns measurements of peers into [`Evidence`]: robust z-scores, which mean the same for every peer and
+//! every cluster.
 //!
-//! A peer is compared with its own history, so a far or small node is normal. What the other peers share at the same moment is
-//! subtracted, so a burst of load, an overloaded host or this node's own bad network accuses nobody.
+//! A peer is compared with its own history, so a node that is always distant or slow is normal. Any change
+//! that the other peers show at the same moment is subtracted, so a burst of load, an overloaded host or this
+//! node's own bad network makes no peer look faulty.
 //!
-//! At the least, a slow response is 18 ms and 36 % longer than usual, and a slow log write 12 ms longer and 2.2 times as long. Noise raises
-//! these limits. An observer that has stood still discards the times of that period.
+//! To count as slow, a response must take at least 18 ms and 36 % longer than usual, and a log write 12 ms
+//! longer and 2.2 times as long. Noise raises these limits. A node that was paused discards the times that it
+//! measured in that period.
 
 use super::baseline::{Baseline, median};
 use super::detector::{EVIDENCE_MAX, Evidence, NORMAL_MAX, SIGNALS};
@@ -12,7 +15,8 @@ use super::report::Cause;
 use super::sensor::{Sample, Window};
 use quorate_core::base::SortedMap;
 
-/// The cause that each element of [`Evidence`] stands for. An earlier one also raises the later ones: a slow node is slow to see its writes end.
+/// The cause that each element of [`Evidence`] stands for. An earlier cause can also raise the later signals:
+/// for example, a slow node also notices late that its writes have completed.
 pub(super) const CAUSES: [Cause; SIGNALS] = [
     Cause::Violations,
     Cause::Flapping,
@@ -26,18 +30,21 @@ pub(super) const DISK: usize = 3;
 
 /// A peer is unreachable after six periods without an answer.
 pub(super) const UNREACHABLE_MS: f32 = 1450.0;
-/// The least spread of each feature. Smaller differences harm nobody, however unusual they are.
+/// The minimum spread (the divisor of the z-score) of each feature. Smaller differences do no harm, however
+/// unusual they are.
 const LATENCY_SPREAD_MS_MIN: f32 = 6.0;
 const DISK_SPREAD_MS_MIN: f32 = 4.0;
 const CLOCK_SPREAD_MS: f32 = 250.0;
-/// A disk that was always slow counts as normal up to this time, or up to this factor times the others.
+/// A disk that was always slow counts as normal up to this write duration, or up to this multiple of the
+/// other nodes' durations.
 const SMALL_DISK_MS: f32 = 12.0;
 const SMALL_DISK_FACTOR: f32 = 5.0;
-/// For this many periods the last log writes stand in for missing ones.
+/// For this many periods without a log write, the last measured durations are used instead.
 const DISK_HELD: u32 = 40;
 /// From this many logged bytes per period on, load can explain a slow answer.
 const HEAVY_LOAD_BYTES: f32 = 65_536.0;
-/// The count of outages halves in 17 s. Three in quick succession are flapping.
+/// The count of outages decays by this factor per period, so it halves in 17 s. Three outages in quick
+/// succession count as flapping.
 const OUTAGE_DECAY: f32 = 0.99;
 const OUTAGES_MIN: f32 = 2.3;
 
@@ -91,7 +98,7 @@ struct History {
     unanswered: u32,
 }
 
-/// A feature's value now, and its baseline if it has one.
+/// A feature's current value, with its usual value and spread if they are known.
 type ValueAndBaseline = Option<(f32, Option<(f32, f32)>)>;
 
 #[derive(Default)]
@@ -148,7 +155,7 @@ impl Features {
     }
 }
 
-/// The median of `measure` over all levels but the one at `index`.
+/// The median of `measure` over all observations except the one at `index`.
 fn of_others(
     observations: &[ValueAndBaseline],
     index: usize,
@@ -187,8 +194,8 @@ fn disk(observations: &[ValueAndBaseline], index: usize, lateness_ms: f32) -> Op
 }
 
 impl History {
-    /// A leader that fills its links or its core answers late, but any other node would too. So latency is no evidence while the load is
-    /// far above what the peer has been seen to handle.
+    /// Returns the latency evidence, or 0 while the load is far above what the peer has been seen to handle.
+    /// A leader that saturates its links or its CPU answers late, but any other node would too.
     fn discount_load(&mut self, evidence: f32, load: f32) -> f32 {
         if evidence <= NORMAL_MAX {
             self.handled += (load - self.handled) / 12.0;
@@ -197,9 +204,9 @@ impl History {
     }
 
     fn violations(&mut self, sample: &Sample) -> Reading {
-        // One burst, as around a change of leader, is not enough.
+        // One burst of violations, such as around a change of leader, is not enough.
         self.violations = (0.95 * self.violations + sample.violations.min(2) as f32).min(10.0);
-        // Under light load a faulty peer sends few messages, but it keeps doing so.
+        // Under light load a faulty peer sends few invalid messages, but it keeps sending them.
         let (seconds, left) = self.violating;
         self.violating = match (sample.violations, left) {
             (1.., 0) => ((seconds + 1.4).min(6.0), 3),
@@ -211,14 +218,15 @@ impl History {
     fn outages(&mut self, sample: &Sample) -> Reading {
         let is_out = !sample.is_linked || UNREACHABLE_MS <= sample.silence_ms;
         let begins = !std::mem::replace(&mut self.is_out, is_out) && (is_out || 0 < sample.resets);
-        // A peer that has never answered has not been lost.
+        // A peer that has never answered does not count as an outage.
         let counts = begins && self.latency.summary.is_some();
         self.outages = (OUTAGE_DECAY * self.outages + f32::from(u8::from(counts))).min(4.0);
         let evidence = if OUTAGES_MIN < self.outages { EVIDENCE_MAX } else { 0.0 };
         Reading { evidence, value: self.outages, usual: 0.0 }
     }
 
-    /// Some messages need no answer in some protocols. So silence counts only while another peer does answer.
+    /// The evidence that a peer ignores consensus messages. In some protocols some messages need no answer,
+    /// so silence counts only while another peer does answer.
     fn silence(&mut self, sample: &Sample, is_answered: bool) -> Reading {
         let is_silent = is_answered && !self.is_out && 0 < sample.sent && sample.received == 0;
         self.unanswered = if is_silent { self.unanswered.saturating_add(1) } else { 0 };

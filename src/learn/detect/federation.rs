@@ -1,8 +1,9 @@
-//! Federated training without a coordinator. Each round, a node trains locally and sends the parameters to its peers. Its model becomes
-//! the robust aggregate of the newest parameters of all voters, so `f` of them cannot move it outside the range of the others.
+//! Federated training of the fault detector's model, without a coordinator. Each round, a node trains locally
+//! and sends the parameters to its peers. Its model becomes the robust aggregate of the newest parameters of
+//! all voters, so `f` of them cannot move it outside the range of the others.
 //!
-//! A round takes 30 s. The aggregate is nearest-neighbour mixing and then a trimmed mean. Nothing is stored, so a restarted node begins
-//! with the built-in parameters.
+//! A round takes 30 s. The aggregate is nearest-neighbour mixing and then a trimmed mean. Nothing is stored,
+//! so a restarted node begins with the built-in parameters.
 
 use super::contains;
 use super::detector::Detector;
@@ -16,7 +17,7 @@ const NORM_MAX: f64 = 1000.0;
 
 #[derive(Default)]
 pub(super) struct Federation {
-    /// The newest parameters of each node, and when they came.
+    /// The newest parameters of each node, and when they arrived.
     updates: SortedMap<u8, (u64, Vec<f32>)>,
     due: Option<u64>,
     /// The number of aggregates that were adopted.

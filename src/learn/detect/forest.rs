@@ -1,4 +1,5 @@
-//! A random cut forest (Guha et al. 2016) over the moving averages of a peer's evidence. All peers of a node share one forest.
+//! A fault detector that runs a random cut forest (Guha et al. 2016) over the moving averages of a peer's
+//! evidence (the z-scores of its measurements). All peers of a node share one forest.
 
 use super::detector::{Detector, Evidence, SIGNALS, Score, shift_in};
 use super::random::Random;
@@ -7,7 +8,7 @@ use krcf::{RandomCutForest, RandomCutForestOptions};
 use quorate_core::base::SortedMap;
 use std::sync::OnceLock;
 
-/// The periods of the moving average.
+/// The number of periods in the moving average.
 const WINDOW: usize = 12;
 const TREES: usize = 24;
 const POINTS_PER_TREE: usize = 128;
@@ -16,7 +17,7 @@ const POINTS_PER_TREE: usize = 128;
 const BLUR: f32 = 1.5;
 /// One of this many normal points is learned.
 const STRIDE: u32 = 128;
-/// The forest's score of an ordinary point, and the score that is a suspicion.
+/// The forest's score of an ordinary point, and the score at which a peer is suspected.
 const ORDINARY: f32 = 1.0;
 const LIMIT: f32 = 3.3;
 

@@ -1,24 +1,26 @@
-//! Combines the observers' opinions into verdicts on nodes and links.
+//! Combines the observers' opinions into verdicts on nodes and links. An opinion is the anomaly score that
+//! one node (the observer) gives to one peer. It is an accusation if it reaches the threshold.
 //!
-//! A node's score is the (f + 1)-th largest of its observers' scores. So `f` observers cannot accuse it, and with at least `2f + 1`
-//! observers they cannot acquit it. An accusation that too few observers share points at the link between accuser and accused.
+//! A node's score is the (f + 1)-th largest of its observers' scores. So `f` faulty observers cannot make a
+//! node a suspect, and with at least `2f + 1` observers they cannot clear one either. If too few observers
+//! share an accusation, the link between the accuser and the accused is suspected instead.
 
 use super::report::{Cause, Opinion, Row, THRESHOLD};
 use super::{contains, nodes_of};
 use quorate_core::base::Arrange;
 
-/// The nodes of the cluster. Each set has the bit of a node's position.
+/// The nodes of the cluster. Each set is a bit mask of node positions (their numbers in status and metrics).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Members {
     /// This node.
     pub me: u8,
-    /// All members. They are observed.
+    /// All members, which are the nodes that are observed.
     pub nodes: u64,
     /// The members whose opinions count.
     pub voters: u64,
     /// `f`: how many voters may be faulty.
     pub faulty: usize,
-    /// How many voters may claim to reach a node that nobody reaches.
+    /// How many voters may falsely claim that they reach an unreachable node.
     pub byzantine: usize,
 }
 
@@ -31,7 +33,7 @@ pub(super) struct Verdict {
     pub accusations: Vec<(Option<u8>, Opinion)>,
 }
 
-/// The rows of the observers that count.
+/// The opinions that count, with one row per observer.
 pub(super) struct Matrix<'a> {
     pub rows: &'a [Row],
     pub members: &'a Members,
@@ -61,7 +63,8 @@ impl Matrix<'_> {
             let is_reached = self.members.byzantine < self.column(node).filter(reaches).count();
             if is_reached { Cause::Split } else { Cause::Unreachable }
         } else {
-            // `max_by_key` returns the last of equals.
+            // Reversed, because `max_by_key` returns the last of equal elements and the earlier cause must
+            // win.
             let others = Cause::ALL.into_iter().skip(1).rev();
             others.max_by_key(|cause| votes(*cause)).unwrap_or(Cause::External)
         };
@@ -73,7 +76,7 @@ impl Matrix<'_> {
         let (candidates, mut links) = (self.members.nodes & !suspects, Vec::<([u8; 2], Verdict)>::new());
         for node in nodes_of(candidates) {
             let accusations =
-                self.column(node).filter(|(_, one)| THRESHOLD <= one.score && can_be_a_link(one.cause));
+                self.column(node).filter(|(_, one)| THRESHOLD <= one.score && can_be_a_link_fault(one.cause));
             for (observer, opinion) in accusations {
                 let Some(end) = observer.filter(|end| contains(candidates, *end)) else { continue };
                 if self.is_about_to_be_accused(node) {
@@ -93,13 +96,14 @@ impl Matrix<'_> {
         links
     }
 
-    /// Observers of a faulty node reach the threshold one after another. The first must not blame its link meanwhile.
+    /// Whether more than `f` observers give the node a rising score. The observers of a faulty node reach the
+    /// threshold one after another, and the first must not blame its link meanwhile.
     fn is_about_to_be_accused(&self, node: u8) -> bool {
         self.members.faulty < self.column(node).filter(|(_, opinion)| THRESHOLD / 3.0 < opinion.score).count()
     }
 }
 
-fn can_be_a_link(cause: Cause) -> bool {
+fn can_be_a_link_fault(cause: Cause) -> bool {
     matches!(
         cause,
         Cause::Unreachable | Cause::Flapping | Cause::SlowResponse | Cause::Silent | Cause::Violations

@@ -22,7 +22,7 @@ pub(super) enum Message {
         /// The mean duration of the sender's log writes since its last pong to this peer; 0 if there were none.
         flush_us: u32,
     },
-    /// The sender's row of the matrix.
+    /// The sender's anomaly scores of its peers, which are its row in `matrix`.
     Opinions(Vec<Opinion>),
     /// The parameters of the sender's autoencoder after local training.
     Update(Vec<f32>),

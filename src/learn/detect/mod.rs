@@ -1,15 +1,20 @@
-//! Statistical fault detection. Nothing here does I/O or reads a clock, so the simulator drives the code that nodes run.
+//! Statistical fault detection. Nothing here does I/O or reads a clock, so the simulator drives the code that
+//! nodes run.
 //!
 //! ```text
 //! data plane:    Sensor -> Window
 //! admin thread:  Window -> features -> Detector -> opinions -> matrix (with the peers' opinions) -> Report
 //! ```
 //!
+//! An opinion is the anomaly score that one node (the observer) gives to one peer.
+//!
 //! - [`Sensor`] probes the peers and counts their messages.
-//! - [`Analyst`] owns everything else. `features` compares each measurement with its history and with the other peers.
-//! - `Detector` is the trait of `cusum`, `forest` and `autoencoder`. `federation` aggregates the autoencoder's updates.
-//! - `matrix` combines the observers, and tells a faulty node from a faulty link.
-//! - `workers` and `clients` score what needs no other observer.
+//! - [`Analyst`] owns everything else. `features` compares each measurement with its history and with the
+//!   other peers.
+//! - `Detector` is the trait that `cusum`, `forest` and `autoencoder` implement. `federation` aggregates the
+//!   autoencoder's updates.
+//! - `matrix` combines the observers' opinions, and distinguishes a faulty node from a faulty link.
+//! - `workers` and `clients` score gradient workers and client connections, which needs no other observer.
 
 mod activity;
 mod analyst;
@@ -41,7 +46,8 @@ pub use report::{
 };
 pub use sensor::{Now, PERIOD_US, Sample, Sensor, Window};
 
-/// Positions of nodes are below this, so a set of nodes is one word.
+/// A node's position (its number in ports, status and metrics) is below this, so a set of nodes fits a `u64`
+/// bit mask.
 const POSITIONS: usize = 64;
 
 /// The nodes of a set, in rising order.

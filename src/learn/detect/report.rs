@@ -1,11 +1,12 @@
-//! [`Report`]: what one node currently suspects, and why. Nodes are named by their positions.
+//! [`Report`]: what one node's fault detection currently suspects, and why. Nodes are identified by their position, which is their number in status and metrics.
 
 use serde::{Serialize, Serializer};
 
-/// A score is between 0 and 1. From this value on it is a suspicion.
+/// Scores range from 0 to 1. A score of at least this value makes its subject a suspect.
 pub const THRESHOLD: f32 = 0.5;
 
-/// Why something is suspected. Messages name a cause by its position here. When observers disagree evenly, the earlier cause wins.
+/// Why something is suspected. Messages encode a cause as its index in this enum. When observers disagree
+/// evenly, the earlier cause wins.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Cause {
     /// Probes get no answer.
@@ -83,20 +84,18 @@ pub struct Suspicion {
     pub score: f32,
     /// The main cause.
     pub cause: Cause,
-    /// Since when it has had this cause, in milliseconds since the Unix epoch.
+    /// The time since which the suspicion has had this cause, in milliseconds since the Unix epoch.
     pub since: u64,
-    /// The measurements behind it, for operators.
+    /// The measurements behind the suspicion, as text for operators.
     pub explanation: String,
 }
 
 /// A node that a quorum of observers accuses.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Suspect {
-    /// The node.
     pub node: u8,
     /// The nodes that accuse it.
     pub observers: Vec<u8>,
-    /// How strongly and why.
     pub suspicion: Suspicion,
 }
 
@@ -107,7 +106,6 @@ pub struct SuspectLink {
     pub nodes: [u8; 2],
     /// The ends that accuse it.
     pub observers: Vec<u8>,
-    /// How strongly and why.
     pub suspicion: Suspicion,
 }
 
@@ -118,23 +116,20 @@ pub struct SuspectWorker {
     pub model: String,
     /// The worker's number in that model.
     pub worker: u16,
-    /// How strongly and why.
     pub suspicion: Suspicion,
 }
 
 /// A client connection of this node.
 #[derive(Clone, PartialEq, Debug)]
 pub struct SuspectClient {
-    /// Its id in `CLIENT LIST`.
+    /// The connection's id in `CLIENT LIST`.
     pub client: u64,
-    /// Its address.
     pub address: String,
-    /// How strongly and why.
     pub suspicion: Suspicion,
 }
 
 impl SuspectClient {
-    /// Its address without the port.
+    /// The client's address without the port.
     pub fn host(&self) -> &str {
         host_of(&self.address)
     }
@@ -144,7 +139,7 @@ pub(super) fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
-/// What one observer thinks of one peer.
+/// The anomaly score that one node (the observer) gives to one peer.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Opinion {
     /// The peer.
@@ -168,7 +163,7 @@ pub struct Opinion {
 pub struct Row {
     /// The observing node, or `None` for the scores that a user has posted.
     pub observer: Option<u8>,
-    /// One for each peer.
+    /// One opinion for each peer.
     pub opinions: Vec<Opinion>,
 }
 
@@ -177,7 +172,7 @@ pub struct Row {
 pub struct Report {
     /// Whether detection runs. Otherwise everything else is empty.
     pub is_active: bool,
-    /// When it was made, in milliseconds since the Unix epoch.
+    /// When the report was made, in milliseconds since the Unix epoch.
     pub at: u64,
     /// How many observers must accuse a node: `f + 1`.
     pub quorum: usize,
@@ -191,6 +186,6 @@ pub struct Report {
     pub workers: Vec<SuspectWorker>,
     /// The suspected clients.
     pub clients: Vec<SuspectClient>,
-    /// The rows of the observers that were heard recently.
+    /// The rows of the observers that have reported recently.
     pub matrix: Vec<Row>,
 }

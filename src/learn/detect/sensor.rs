@@ -10,13 +10,16 @@ use super::{POSITIONS, contains, nodes_of};
 
 /// The time between two probes of a peer.
 pub const PERIOD_US: u64 = 250_000;
-/// A tick that is this late means that this node has stood still. Its measurements would then blame the peers.
+/// A tick that is this late means that this node was paused. Its measurements would then wrongly blame the
+/// peers.
 const PAUSE_US: u64 = 150_000;
 /// The extra time that a new peer gets for its first answer, because nodes do not start at the same moment.
 const FIRST_ANSWER_US: u64 = 3_500_000;
-/// The error of a clock offset is half the round trip, so longer ones give none.
+/// The error of a measured clock offset is half the round trip, so no offset is taken from a longer round
+/// trip.
 const CLOCK_RTT_US_MAX: u64 = 500_000;
-/// Answers to older probes prove that the peer lives, but give no round-trip time.
+/// The number of probes whose send time is kept. An answer to an older probe shows that the peer is alive,
+/// but gives no round-trip time.
 const PROBES_KEPT: u32 = 64;
 
 /// A node's two clocks.
@@ -62,16 +65,16 @@ pub struct Window {
     pub lateness_ms: f32,
     /// The mean duration of this node's own log writes.
     pub flush_ms: Option<f32>,
-    /// The bytes that this node has given its log. It stands for the load on the cluster.
+    /// The bytes that this node has submitted to its log, as a measure of the load on the cluster.
     pub logged_bytes: u64,
-    /// One for each peer, by rising position.
+    /// One sample for each peer, ordered by node number.
     pub samples: Vec<Sample>,
 }
 
 #[derive(Clone, Copy, Default)]
 struct Peer {
     sample: Sample,
-    /// The oldest probe that is unanswered, or the next one.
+    /// The sequence number of the oldest unanswered probe, or of the next probe if all are answered.
     awaited: u32,
     answered_at: u64,
     /// `Sensor::flushes` at the last pong to this peer.
@@ -85,7 +88,8 @@ struct Flushes {
     sum_us: u64,
 }
 
-/// See the module. A sensor that never ticks still answers probes.
+/// Probes the peers and collects their measurements. A sensor on which `tick` is never called still answers
+/// probes.
 pub struct Sensor {
     peers: Box<[Peer; POSITIONS]>,
     watched: u64,
@@ -93,7 +97,7 @@ pub struct Sensor {
     sequence: u32,
     sent_at: [u64; PROBES_KEPT as usize],
     due: u64,
-    /// The ticket of the log write that is being timed, and its start.
+    /// The ticket (increasing record number) of the log write that is being timed, and its start time.
     flushing: Option<(u64, u64)>,
     flushes: Flushes,
     /// `flushes` at the last tick.
@@ -134,7 +138,7 @@ impl Sensor {
     pub fn count_received(&mut self, from: u8, count: u32) {
         self.count(from, count, |sample| &mut sample.received);
     }
-    /// Counts bytes that go to the own log.
+    /// Counts bytes that are submitted to this node's log.
     #[inline]
     pub fn count_logged(&mut self, bytes: usize) {
         self.logged_bytes = self.logged_bytes.saturating_add(bytes as u64);
@@ -155,7 +159,8 @@ impl Sensor {
         }
     }
 
-    /// The log has been given the records up to `handed`, and those up to `durable` are synced. One write at a time is timed.
+    /// Times log writes, one at a time. The log has been given the records up to number `handed`, and those
+    /// up to `durable` are synced.
     #[inline]
     pub fn follow_log(&mut self, now_us: u64, handed: u64, durable: u64) {
         if let Some((_, since)) = self.flushing.take_if(|(ticket, _)| *ticket <= durable) {
@@ -174,7 +179,7 @@ impl Sensor {
         mean.max(age.filter(|age| PERIOD_US / 2 < *age))
     }
 
-    /// Takes a peer's probe or answer. Returns the answer to a probe.
+    /// Handles a peer's probe or answer. Returns the answer to a probe.
     pub fn receive(&mut self, now: Now, from: u8, payload: &[u8]) -> Option<Vec<u8>> {
         let reported = self.peers.get(usize::from(from))?.reported;
         match Message::decode(payload)? {
@@ -239,7 +244,8 @@ impl Sensor {
             (peer.awaited, sample.rtt_ms, sample.clock_offset_ms, sample.sent) =
                 (self.sequence, None, None, 0);
         } else if !is_linked {
-            // Its probes were dropped. The next one is dropped too, unless the link comes up first.
+            // Probes to a disconnected peer were dropped. The next one is dropped too, unless the link comes
+            // up first.
             peer.awaited = self.sequence;
         }
         let unanswered = self.sequence.wrapping_sub(peer.awaited).min(PROBES_KEPT);

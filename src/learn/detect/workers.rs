@@ -1,8 +1,9 @@
-//! Scores gradient workers by their distance from the aggregate, against the other workers of the same round.
+//! Detects gradient workers whose vectors are outliers, by comparing their distance from the aggregate with
+//! that of the other workers in the same round.
 //!
-//! Every replica of a model computes the same distances, so no observers need to be combined.
+//! Every replica of a model computes the same distances, so one node's score is enough.
 //!
-//! An outlier stays over 2.5 times as far from the aggregate as the median worker.
+//! A worker is suspected if it stays over 2.5 times as far from the aggregate as the median worker.
 
 use super::activity::Round;
 use super::baseline::summarize;
@@ -11,7 +12,7 @@ use super::report::{Cause, SuspectWorker, Suspicion};
 use super::sensor::Now;
 use quorate_core::base::SortedMap;
 
-/// The model that has been idle for longest makes way for a new one.
+/// The number of models that are tracked. A new model evicts the one that has been idle for longest.
 const MODELS_MAX: usize = 256;
 const IDLE_US_MAX: u64 = 600_000_000;
 /// Honest workers differ in their data, so the spread is at least this share of the median distance.
@@ -20,7 +21,7 @@ const SPREAD_MIN: f32 = 0.5;
 #[derive(Default)]
 struct Worker {
     alarm: Alarm,
-    /// Its last distance, as a multiple of the median.
+    /// The worker's last distance, as a multiple of the median distance.
     ratio: f32,
     weight: f64,
 }

@@ -1,4 +1,4 @@
-//! [`Batch`]: changes to a graph that any number of threads share. A graph has one at a time.
+//! [`Batch`]: a list of changes to an HNSW graph that any number of threads apply together. A graph has at most one batch at a time.
 
 use super::{Graph, Rows};
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
@@ -7,19 +7,19 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 /// What is done to each row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Operation {
-    /// It enters the graph.
+    /// Inserts the row into the graph.
     Insert,
-    /// It loses its links to deleted rows.
+    /// Replaces the row's links to deleted rows.
     Repair,
 }
 
-/// It has a snapshot of the codes, so the caller may go on changing them.
+/// One operation on a list of rows. It holds a snapshot of the quantised vectors, so the caller may go on
+/// changing them.
 pub struct Batch {
     graph: Graph,
     rows: Rows,
-    /// What it does.
     pub operation: Operation,
-    /// The rows that it does that to.
+    /// The rows that the operation is applied to.
     pub items: Vec<u32>,
     taken: AtomicUsize,
     done: AtomicUsize,
@@ -27,7 +27,7 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// The graph must have room for the items.
+    /// The graph must already have space reserved for the items.
     pub fn new(graph: &Graph, rows: &Rows, operation: Operation, items: Vec<u32>) -> Batch {
         let (taken, done, has_failed) = Default::default();
         Batch { graph: graph.clone(), rows: rows.clone(), operation, items, taken, done, has_failed }
@@ -45,12 +45,11 @@ impl Batch {
         true
     }
 
-    /// Ends it after a step has panicked. The graph must be discarded.
+    /// Ends the batch after a step has panicked. The graph must be discarded.
     pub fn fail(&self) {
         self.has_failed.store(true, Relaxed);
     }
 
-    /// See `fail`.
     pub fn has_failed(&self) -> bool {
         self.has_failed.load(Relaxed)
     }

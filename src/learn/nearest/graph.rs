@@ -1,7 +1,8 @@
-//! [`Graph`]: the links of an HNSW graph (Malkov and Yashunin, 2018) between the rows of codes.
+//! [`Graph`]: the links of an HNSW graph (Malkov and Yashunin, 2018). Its nodes are rows, each of which holds one quantised vector (a code).
 //!
-//! Several threads may change it while others search. A reader can then see a mix of a list's old and new links, which costs no more
-//! than a little recall. Its shape depends on the order of changes, so replicas may differ in it.
+//! Several threads may change the graph while others search. A reader can then see a mix of a list's old and
+//! new links, which only costs a little recall. The graph's shape depends on the order of changes, so it may
+//! differ between replicas.
 
 use super::walk::{Near, Walk};
 use super::{Rows, Target};
@@ -11,21 +12,23 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 const LAYERS: usize = 7;
-/// One of `1 << LAYER_BITS` consecutive nodes of a layer is in the next too. So a row's number tells where its lists are.
+/// Of every `1 << LAYER_BITS` consecutive nodes of a layer, one is also in the next layer. So a row's number
+/// determines its layers and the location of its link lists.
 const LAYER_BITS: usize = 4;
 const PAGE_BITS: usize = 8;
 const LOCKS: usize = 64;
-/// See `diverse`. Vectors of few dimensions rarely get fewer.
+/// `diverse` runs another round if a round chooses fewer neighbours than this. Vectors of few dimensions
+/// rarely get fewer.
 const ROUND_NEIGHBOURS_MIN: usize = 4;
-/// Ends a list.
+/// Terminates a list of links.
 const NONE: u32 = u32::MAX;
 
-/// A clone shares the links of the rows that were reserved before it.
+/// An HNSW graph. A clone shares the links of the rows that were reserved before it was made.
 #[derive(Clone)]
 pub struct Graph {
-    /// The most links in an upper layer. The lowest has twice as many.
+    /// The maximum number of links per row in an upper layer. The lowest layer allows twice as many.
     degree: usize,
-    /// The candidates that an insertion follows.
+    /// The number of candidates that an insertion follows.
     breadth: usize,
     layers: [Vec<Arc<[AtomicU32]>>; LAYERS],
     shared: Arc<Shared>,
@@ -33,7 +36,7 @@ pub struct Graph {
 
 struct Shared {
     entry: AtomicU32,
-    /// They guard the changes of lists, by row.
+    /// Striped locks, chosen by row number, that guard changes to the link lists.
     locks: [Mutex<()>; LOCKS],
 }
 
@@ -66,7 +69,7 @@ impl Graph {
         8 * degree + degree / 3
     }
 
-    /// Makes room for the rows below `end`.
+    /// Allocates the link lists of the rows below `end`.
     pub fn reserve(&mut self, end: u32) {
         for layer in 0..LAYERS {
             let len = self.width(layer) << PAGE_BITS;
@@ -89,7 +92,7 @@ impl Graph {
         self.list(layer, row).iter().map(|link| link.load(Relaxed)).take_while(|link| *link != NONE)
     }
 
-    /// Replaces them.
+    /// Replaces the neighbours of a row in one of its layers.
     pub fn set_links(&self, layer: usize, row: u32, links: &[u32]) {
         let links = links.iter().chain([&NONE]);
         // The end is written first, so that a reader does not run into the links of an older list.
@@ -102,7 +105,7 @@ impl Graph {
         Some(self.shared.entry.load(Relaxed)).filter(|row| *row != NONE)
     }
 
-    /// No insertion may be running.
+    /// Sets the row where searches begin. No insertion may be running.
     pub fn set_entry(&self, row: Option<u32>) {
         self.shared.entry.store(row.unwrap_or(NONE), Relaxed);
     }
@@ -114,7 +117,8 @@ impl Graph {
         (0..LAYERS).rev().flat_map(rows).find(|row| *row < end && is_linked(*row))
     }
 
-    /// Links a row with its nearest neighbours. It may be in the graph already, as long as that is not empty.
+    /// Links a row with its nearest neighbours. The row may be in the graph already, as long as the graph is
+    /// not empty.
     pub(super) fn insert(&self, rows: &Rows, row: u32, is_new: bool) {
         let (top_layer, mut target) = (Graph::top_layer(row), Target::default());
         target.set(rows.codes.get(row).expect("a row has a code"));
@@ -124,7 +128,8 @@ impl Graph {
         let Err(entry) = self.shared.entry.compare_exchange(NONE, row, Relaxed, Relaxed) else { return };
         let (mut walk, top) = (Walk::new(self, rows, &target), top_layer.min(Graph::top_layer(entry)));
         let mut entries = Vec::from_iter(walk.descend(entry, top));
-        // A row becomes reachable only when all its lists are there.
+        // The neighbours link back only after all of the row's lists are written, so that a search cannot
+        // reach it earlier.
         let mut chosen = Vec::new();
         for layer in (0..=top).rev() {
             let mut found = walk.nearest(layer, &entries, self.breadth);
@@ -197,10 +202,12 @@ fn by_distance(rows: &Rows, from: u32, others: &[u32]) -> Vec<Near> {
     sorted
 }
 
-/// Adds those of the sorted candidates that are no nearer to a chosen neighbour than to the row itself.
+/// Extends `chosen` to at most `count` neighbours. It adds each of the sorted candidates that is no nearer to
+/// an already chosen neighbour than to the row itself.
 ///
-/// A *hub*, such as a placeholder of zeros, is nearer to all vectors than they are to each other. It would be their only neighbour, and
-/// could link back to few of them. So if a round chooses too few, another follows in which those exclude no candidate.
+/// A *hub*, such as a placeholder of zeros, is nearer to all vectors than they are to each other. It would be
+/// their only neighbour, and could link back to few of them. So if a round chooses too few neighbours,
+/// another round follows in which the neighbours chosen so far exclude no candidate.
 fn diverse(rows: &Rows, mut chosen: Vec<u32>, candidates: &[Near], count: usize) -> Vec<u32> {
     let (mut target, mut first) = (Target::default(), 0);
     loop {

@@ -1,6 +1,8 @@
-//! Nearest-neighbour search over quantised vectors: [`Quantizer`] makes their codes, [`Rows`] stores them, and [`Graph`] links them.
+//! Nearest-neighbour search over quantised vectors. [`Quantizer`] compresses each vector into a code,
+//! [`Rows`] stores the codes, and [`Graph`] links them in an HNSW graph.
 //!
-//! The graph is ours because it shares its codes with the exact scan, prefetches them, and repairs itself after deletions.
+//! The graph is implemented here, and not by a library, so that it can share its codes with the exact scan,
+//! prefetch them, and repair itself after deletions.
 
 mod batch;
 mod graph;
@@ -16,19 +18,18 @@ pub use pages::Pages;
 pub use quantizer::{Quantizer, Target};
 pub use walk::{Found, Reach};
 
-/// The codes of one field. A clone is a snapshot.
+/// The quantised vectors (codes) of one indexed field. A clone is a snapshot.
 #[derive(Clone)]
 pub struct Rows {
-    /// What has made the codes.
+    /// The quantizer that made the codes.
     pub quantizer: Quantizer,
-    /// One in each row. That of a deleted vector stays while the graph leads through it.
+    /// One code per row. The code of a deleted vector stays as long as the graph links to it.
     pub codes: Pages<u8>,
-    /// One more than the caller's number for each row, or 0.
+    /// The owner of each row plus one, or 0 for none. The owner is the caller's number for the vector.
     owners: Pages<u32>,
 }
 
 impl Rows {
-    /// Without any row.
     pub fn new(quantizer: Quantizer) -> Rows {
         Rows {
             quantizer,
@@ -37,13 +38,13 @@ impl Rows {
         }
     }
 
-    /// `None` for a row that is deleted or unused.
+    /// The caller's number for the vector in a row, or `None` if the row is deleted or unused.
     #[inline]
     pub fn owner(&self, row: u32) -> Option<u32> {
         self.owners.get(row)?[0].checked_sub(1)
     }
 
-    /// With `None`, deletes the row.
+    /// Sets the owner of a row. `None` deletes the row.
     pub fn set_owner(&mut self, row: u32, owner: Option<u32>) {
         self.owners.get_mut(row)[0] = owner.map_or(0, |owner| owner + 1);
     }

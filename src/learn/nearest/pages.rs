@@ -3,14 +3,14 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The counters before a page's rows.
+/// The size of the `Arc` reference counts that precede a page's rows.
 pub(super) const ARC_BYTES: usize = 16;
 
-/// See the module.
+/// A paged, copy-on-write array of rows of `width` values.
 #[derive(Clone)]
 pub struct Pages<T> {
     width: usize,
-    /// The rows of a page. The first grows to that by doubling.
+    /// The number of rows in a full page. The first page grows to this size by doubling.
     rows: u32,
     /// 2^64 / `rows`, rounded up, which turns a division into a multiplication.
     reciprocal: u64,
@@ -38,7 +38,7 @@ impl<T: Clone + Default> Pages<T> {
         self.pages.get(page)?.get(range)
     }
 
-    /// Adds the row if necessary, and copies its page if a snapshot has it.
+    /// Returns a row for writing. Adds it if necessary, and copies its page if a snapshot shares that page.
     #[inline]
     pub fn get_mut(&mut self, row: u32) -> &mut [T] {
         let (page, range) = self.locate(row);

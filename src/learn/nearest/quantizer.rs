@@ -1,6 +1,7 @@
-//! [`Quantizer`]: stores a vector in one byte for each dimension, with a bound on the error of its distances.
+//! [`Quantizer`]: compresses a vector into a code of one byte per dimension, and bounds the error of the distances computed from such codes.
 //!
-//! A vector is rotated first. That changes no distance, and spreads the few large values of many models over all dimensions.
+//! A vector is rotated first. The rotation changes no distance, and spreads the few large values that many
+//! models produce over all dimensions.
 //!
 //! ```text
 //! code   scale f32 · length f32 · error f32 · values i8...
@@ -12,14 +13,14 @@ use crate::distance::Metric;
 const HEADER_BYTES: usize = 12;
 /// No distance between vectors with values up to this overflows.
 const MAGNITUDE_MAX: f64 = 1e15;
-/// Covers underflow.
+/// An absolute error margin that covers underflow.
 const TINY: f64 = 1e-30;
 /// How far the squared length of a normalised vector may be from 1.
 const UNIT_TOLERANCE: f64 = 1e-6;
-/// Covers a few roundings to single precision.
+/// A relative error margin that covers a few roundings to single precision.
 const ROUNDING: f64 = 2.0 * f32::EPSILON as f64;
 
-/// Makes and compares the codes of one field.
+/// Makes and compares the codes of one indexed field.
 #[derive(Clone, Copy)]
 pub struct Quantizer {
     metric: Metric,
@@ -30,9 +31,10 @@ pub struct Quantizer {
 #[derive(Clone, Copy, Default)]
 struct Header {
     scale: f32,
-    /// Of the rounded vector.
+    /// The Euclidean length of the rounded vector.
     length: f32,
-    /// The Euclidean distance between that and the original. It is infinite for a vector that cannot be quantised.
+    /// The Euclidean distance between the rounded vector and the original. It is infinite for a vector that
+    /// cannot be quantised.
     error: f32,
 }
 
@@ -45,7 +47,7 @@ impl Header {
     }
 }
 
-/// A vector that is compared with many codes.
+/// A query vector, prepared for comparison with many codes.
 #[derive(Default)]
 pub struct Target {
     header: Header,
@@ -78,14 +80,15 @@ impl Quantizer {
         HEADER_BYTES + self.dimensions
     }
 
-    /// Under `Metric::Cosine`, the vector must have been normalised.
+    /// Returns the code of a vector. Under `Metric::Cosine`, the vector must have been normalised.
     pub fn encode(self, vector: Vec<f64>) -> Vec<u8> {
         let Target { header, values } = self.round(vector, i8::MAX.into());
         let header = [header.scale, header.length, header.error].into_iter().flat_map(f32::to_le_bytes);
         header.chain(values.iter().map(|value| *value as u8)).collect()
     }
 
-    /// Like `encode`, with as many bits as a sum of products has room for.
+    /// Quantises a query vector like `encode`, but with as many bits per value as a 32-bit dot product
+    /// allows.
     pub fn target(self, vector: Vec<f64>) -> Target {
         self.round(vector, (i32::MAX as usize / (128 * self.dimensions)).min(i16::MAX as usize) as f64)
     }
@@ -103,7 +106,8 @@ impl Quantizer {
         };
         let squared = dot_f64(&vector, &vector);
         match (largest(&vector), self.metric == Metric::Cosine) {
-            // Its cosine is 0, like that of a unit vector in a further dimension.
+            // A zero vector has cosine 0 with every vector, so treat it as a unit vector in an extra
+            // dimension.
             (0.0, true) => return zeros(1.0, 0.0),
             (_, true) if UNIT_TOLERANCE < (squared - 1.0).abs() => return zeros(0.0, f32::INFINITY),
             (largest, _) if MAGNITUDE_MAX < largest => return zeros(0.0, f32::INFINITY),
@@ -136,7 +140,7 @@ impl Quantizer {
         target
     }
 
-    /// The inner product of the rounded vectors, and the code's head.
+    /// The inner product of the rounded vectors, and the code's header.
     #[inline(always)]
     fn product(self, target: &Target, code: &[u8]) -> (f64, Header) {
         let (header, values) = Header::of(code);
@@ -163,17 +167,20 @@ impl Quantizer {
         }) as f32
     }
 
-    /// Whether a code is so near that its rounding decides the estimate.
+    /// Whether a code is so near the target that its rounding error dominates the estimated distance.
     pub(super) fn is_blurred(self, estimate: f32, code: &[u8]) -> bool {
         self.metric != Metric::InnerProduct && estimate < 16.0 * Header::of(code).0.error.powi(2)
     }
 
-    /// The share of the bound that an error hardly ever exceeds, because its parts have random signs.
+    /// The fraction of the worst-case error that the actual error hardly ever exceeds, because the errors of
+    /// the dimensions have random signs.
     pub fn likely_share(self) -> f64 {
         (6.0 / (self.dimensions as f64).sqrt()).min(1.0)
     }
 
-    /// With a `share` of 1, the distance that `Kernel` gives for the original vectors lies within these, and so does the true one.
+    /// Returns a lower and an upper bound of the distance, allowing for the fraction `share` of the
+    /// worst-case error. With a `share` of 1, both the true distance of the original vectors and the one that
+    /// `Kernel` computes lie within the bounds.
     #[inline]
     pub fn bounds(self, target: &Target, code: &[u8], share: f64) -> [f64; 2] {
         self.bounds_of(self.product(target, code), target, share)
@@ -191,9 +198,9 @@ impl Quantizer {
         let (a, a_error) = (f64::from(target.header.length), f64::from(target.header.error));
         // The limit as a Euclidean distance, so that excluding a code takes no square root. The margins exceed those of `bounds_of`.
         let radius = match self.metric {
-            Metric::L2 => ((limit + 2.0 * TINY) / (1.0 - self.summing())).max(0.0).sqrt(),
+            Metric::L2 => ((limit + 2.0 * TINY) / (1.0 - self.sum_error())).max(0.0).sqrt(),
             Metric::Cosine if limit < 2.0 => {
-                (2.0 * (limit + 3.0 * UNIT_TOLERANCE + self.summing())).max(0.0).sqrt()
+                (2.0 * (limit + 3.0 * UNIT_TOLERANCE + self.sum_error())).max(0.0).sqrt()
             }
             _ => f64::INFINITY,
         };
@@ -214,7 +221,7 @@ impl Quantizer {
 
     /// The relative error of the kernel's sums.
     #[inline(always)]
-    fn summing(self) -> f64 {
+    fn sum_error(self) -> f64 {
         (self.dimensions / 32 + 48) as f64 * f64::from(f32::EPSILON)
     }
 
@@ -225,22 +232,23 @@ impl Quantizer {
         if !(a_error + b_error).is_finite() {
             return [f64::NEG_INFINITY, f64::INFINITY];
         }
-        let summing = self.summing();
+        let sum_error = self.sum_error();
         if self.metric == Metric::InnerProduct {
-            let rounding = summing * (a + a_error) * (b + b_error) + ROUNDING * (1.0 + product.abs());
+            let rounding = sum_error * (a + a_error) * (b + b_error) + ROUNDING * (1.0 + product.abs());
             let error = share * ((a + a_error) * b_error + a_error * b) + rounding;
             return [1.0 - product - error, 1.0 - product + error];
         }
         let (squared, rounding) = (a * a + b * b - 2.0 * product, ROUNDING * (a + b) * (a + b));
         let (error, above) = (a_error + b_error, (squared + rounding).sqrt());
-        // The rounding also adds its own square, whatever its signs.
+        // The square of the rounding error always adds to the squared distance, whatever the signs of its
+        // parts.
         let error = error.min(share * error + error * error / above.max(TINY));
         let low = ((squared - rounding).max(0.0).sqrt() - error).max(0.0);
         let [low, high] = [low * low, (above + error) * (above + error)];
         if self.metric == Metric::L2 {
-            return [low * (1.0 - summing) - TINY, high * (1.0 + summing) + TINY];
+            return [low * (1.0 - sum_error) - TINY, high * (1.0 + sum_error) + TINY];
         }
-        let rounding = 2.0 * UNIT_TOLERANCE + summing;
+        let rounding = 2.0 * UNIT_TOLERANCE + sum_error;
         [(low / 2.0 - rounding).min(2.0), high / 2.0 + rounding]
     }
 }
@@ -259,7 +267,9 @@ fn dot_f64(a: &[f64], b: &[f64]) -> f64 {
     lanes.into_iter().chain(a_rest.iter().zip(b_rest).map(|(a, b)| a * b)).sum()
 }
 
-/// Flips fixed signs and applies the Walsh-Hadamard transform, first to the beginning and then to the end. Saved indexes depend on it.
+/// Rotates a vector: flips a fixed pattern of signs and applies the Walsh-Hadamard transform, first to the
+/// longest prefix whose length is a power of two, and then to the equally long suffix. Saved indexes depend
+/// on this exact rotation.
 #[inline(always)]
 fn rotate(vector: &mut [f64]) {
     let len = 1 << vector.len().ilog2();
@@ -294,7 +304,7 @@ fn dot(a: &[i16], b: &[u8]) -> i32 {
     a.iter().zip(b).fold(0, |sum, (a, b)| sum.wrapping_add(i32::from(*a) * i32::from(*b as i8)))
 }
 
-/// The compiler would use only half of each register.
+/// Uses intrinsics, because the compiler's vectorisation would use only half of each register.
 #[cfg(target_arch = "x86_64")]
 #[inline(always)]
 fn dot_avx2(simd: pulp::x86::V3, a: &[i16], b: &[u8]) -> i32 {

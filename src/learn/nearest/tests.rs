@@ -1,4 +1,4 @@
-//! Tests of codes and graphs.
+//! Tests of vector quantisation and of the HNSW graph.
 
 use super::*;
 use crate::aggregate::simd::InstructionSet;

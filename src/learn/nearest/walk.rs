@@ -1,4 +1,5 @@
-//! Searches a [`Graph`].
+//! Searches an HNSW [`Graph`] for the rows nearest to a query vector. A row holds one quantised vector (a
+//! code), and its owner is the caller's number for that vector.
 
 use super::{Graph, Rows, Target};
 use std::cmp::Reverse;
@@ -6,7 +7,8 @@ use std::collections::BinaryHeap;
 
 /// A filtered search first follows this many candidates without its filter, to reach the neighbourhood of its target.
 const APPROACH_BREADTH: usize = 16;
-/// A search with a filter or a radius gives up after this many distances for each candidate that it follows.
+/// A search with a filter or a radius gives up after it has computed this many distances per unit of
+/// `Reach::breadth`.
 const DISTANCES_PER_CANDIDATE: usize = 128;
 
 /// A row and its estimated distance, ordered by the latter.
@@ -33,9 +35,9 @@ impl Near {
 /// How far a search goes.
 #[derive(Clone, Copy)]
 pub struct Reach {
-    /// The number of candidates that it follows.
+    /// The number of candidates that the search follows.
     pub breadth: usize,
-    /// It also follows all within this distance.
+    /// The search also follows all candidates within this distance.
     pub radius: f32,
 }
 
@@ -48,9 +50,9 @@ pub struct Found {
     pub distances: usize,
     /// The number of owners that the filter has tested.
     pub tested: usize,
-    /// Those that have passed.
+    /// The number of owners that passed the filter.
     pub passed: usize,
-    /// False if it has given up, or if the codes are too coarse to lead to the nearest rows.
+    /// False if the search gave up, or if the codes are too coarse to lead to the nearest rows.
     pub is_reliable: bool,
 }
 
@@ -62,7 +64,7 @@ impl Marks {
     fn has(&self, row: u32) -> bool {
         self.0.get(row as usize / 64).is_some_and(|word| word >> (row % 64) & 1 == 1)
     }
-    /// Returns whether the row is new.
+    /// Marks a row. Returns whether it was unmarked before.
     #[inline]
     fn insert(&mut self, row: u32) -> bool {
         if self.0.len() <= row as usize / 64 {
@@ -215,7 +217,8 @@ impl<'a> Walk<'a> {
         (0..list.len().min(32)).step_by(16).for_each(|at| prefetch_index::prefetch_index(list, at));
     }
 
-    /// Tests a row that is not visited, and makes it so if it passes.
+    /// Applies the filter to an unvisited row, and marks the row as visited or rejected. Returns whether it
+    /// passed.
     #[inline]
     fn passes(&mut self, filter: &mut Filter<'_>, row: u32) -> bool {
         if filter.rejected.has(row) {
@@ -228,7 +231,8 @@ impl<'a> Walk<'a> {
         passes
     }
 
-    /// Steps over the neighbours that the filter rejects, to theirs, as in ACORN (Patel et al., 2024).
+    /// Collects a row's unvisited neighbours that pass the filter. In place of a rejected neighbour, it tries
+    /// that neighbour's neighbours, as in ACORN (Patel et al., 2024).
     fn expand_filtered(&mut self, filter: &mut Filter<'_>, row: u32, next: &mut Vec<u32>) {
         let (graph, mut count) = (self.graph, 0);
         for link in graph.links(0, row) {

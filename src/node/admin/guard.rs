@@ -1,4 +1,5 @@
-//! [`Guard`]: what protects the admin endpoint before a request reaches a route: TLS, tokens and the names of its site.
+//! [`Guard`] protects the admin endpoint before a request reaches a route. It checks TLS, tokens, and the
+//! `Host` and `Origin` headers.
 
 use super::routes::table::{self, Handler, Right};
 use super::site::Site;
@@ -18,17 +19,18 @@ pub const TLS_CERTIFICATE_PATH: &str = "/tls/certificate";
 /// The protection of one admin endpoint. The default is none.
 #[derive(Clone, Default)]
 pub struct Guard {
-    /// What it serves TLS with.
+    /// The TLS credentials, if the endpoint uses TLS.
     pub tls: Option<Credentials>,
     /// Whether reads need a token.
     closes_reads: bool,
-    /// The admin token and the read-only token, as far as they exist.
+    /// The read-only token and the admin token, if they exist.
     tokens: Vec<Token>,
     site: Option<Site>,
 }
 
 impl Guard {
-    /// Reads the tokens. One that cannot be read is reported to `warn`, and opens nothing.
+    /// Reads the tokens. An unreadable token grants no access, and an unreadable read-only token is reported
+    /// to `warn`.
     pub fn new(config: &Resolved, tls: Option<Credentials>, mut warn: impl FnMut(String)) -> Guard {
         let read_only = config.admin.read_token_file.as_deref().map(token::follow);
         let read_only =
@@ -42,12 +44,12 @@ impl Guard {
         self.tokens.first().cloned()
     }
 
-    /// Whether a request shows one of the tokens.
+    /// Whether a request carries one of the tokens.
     pub(super) fn knows(&self, request: &Request) -> bool {
         request.bearer.as_ref().is_some_and(|shown| self.tokens.iter().any(|token| token.matches(shown)))
     }
 
-    /// Refuses a request that may not even read.
+    /// Refuses a request that lacks read access.
     pub fn check(&self, request: &Request) -> Result<(), Response> {
         if table::find(request).is_ok_and(|route| route.right == Right::Anyone) {
             return Ok(());
@@ -71,7 +73,8 @@ impl Guard {
     fn check_site(&self, request: &Request, has_token: bool) -> Result<(), Response> {
         let Some(site) = &self.site else { return Ok(()) };
         site.check_origin(request)?;
-        // Scrapers and tools may know the node by any name, because another site cannot have their token.
+        // Scrapers and tools with a token may use any host name, because a page of another site cannot have
+        // their token.
         let is_console = request.path.starts_with("/ui") || request.path == "/data";
         if is_console || !(has_token || self.closes_reads) {
             site.check_host(request, self.tls.as_ref())?;
@@ -79,7 +82,7 @@ impl Guard {
         Ok(())
     }
 
-    /// The handler of a request that has the right of its route.
+    /// Returns the handler of a request, if the request has the right that its route requires.
     pub(super) fn admit(&self, context: &Context, request: &Request) -> Result<Handler, Response> {
         let is_operator = shows_operator_token(context, request);
         if is_operator == Some(true) {
@@ -99,7 +102,7 @@ impl Guard {
         Ok(route.handler)
     }
 
-    /// The two steps of a certificate's renewal.
+    /// Handles both steps of a certificate renewal: generating the key, and installing its certificate.
     pub(super) async fn renew(&self, request: &Request) -> Response {
         let Some(credentials) = self.tls.clone() else {
             return Response::text(409, "this node does not use TLS\n");
@@ -133,7 +136,7 @@ pub(super) fn check_admin_token(context: &Context, request: &Request) -> Result<
     }
 }
 
-/// `None` unless the cluster is a zero-trust one.
+/// Whether the request carries the operator's token. `None` unless zero trust is on.
 pub(super) fn shows_operator_token(context: &Context, request: &Request) -> Option<bool> {
     let directory = &context.probe.groups()?.directory;
     let (key, address) = (directory.token_key()?, directory.config().own_member().admin.as_ref());

@@ -1,4 +1,4 @@
-//! Serves the routes of healing over the peer links.
+//! Serves the admin routes that healing uses (`Right::Peer`) over the peer links.
 
 use super::routes::table::{self, Handler, Right, Route};
 use quorate_control::healing::requests;
@@ -9,7 +9,7 @@ use quorate_replica::sync::env::{self, Task};
 use quorate_runtime::http::message::{Request, Response};
 use std::rc::Rc;
 
-/// For each sender. Its further requests are dropped.
+/// The most concurrent requests of one sender. Further requests are dropped.
 const RUNNING_MAX: usize = 8;
 
 pub(super) async fn serve(context: Rc<Context>) {
@@ -40,7 +40,7 @@ async fn answer(context: Rc<Context>, from: NodeId, id: calls::Id, request: Requ
     calls::encode_reply(id, &response).iter().for_each(|part| requests::send(&*context.probe, from, part));
 }
 
-/// A member speaks only for itself.
+/// Returns the handler if a member may call the route. A member may pass only its own `id`.
 fn permitted(route: &Route, request: &Request, member: Option<u32>) -> Option<Handler> {
     let member = member?.to_string();
     (route.right == Right::Peer && request.parameter("id").is_none_or(|id| id == member))

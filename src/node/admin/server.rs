@@ -1,4 +1,5 @@
-//! The HTTP server: connections on glommio, a bounded number of them, each with bounded memory and bounded patience.
+//! The HTTP server of the admin endpoint, on glommio. It limits the number of connections, and the memory and
+//! waiting time of each.
 
 use super::guard::{Guard, check_admin_token, shows_operator_token};
 use super::listener::Listener;
@@ -29,7 +30,8 @@ use std::time::Duration;
 /// The server's limits.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Most connections at once; each may hold `HEAD_BYTES_MAX + ANY_BODY_BYTES_MAX` bytes and one response.
+    /// The most concurrent connections. Each may hold `HEAD_BYTES_MAX + ANY_BODY_BYTES_MAX` bytes and one
+    /// response.
     pub connections_max: usize,
     /// How long a connection may be silent between requests.
     pub idle_wait: Duration,
@@ -47,7 +49,7 @@ impl Default for Limits {
     }
 }
 
-/// What the server counts. Touched by the service thread alone; atomic, so that it can be handed around.
+/// The server's counters. Only the admin thread updates them; they are atomic so that they can be shared.
 #[derive(Default)]
 pub struct Counts {
     requests: AtomicU64,
@@ -74,21 +76,22 @@ impl Metered for Counts {
     }
 }
 
-/// For so long a connection may say nothing that came when half of the places were taken.
+/// The idle timeout of a connection that was accepted while at least half of the allowed connections were
+/// open.
 const CROWDED_WAIT: Duration = Duration::from_secs(1);
-/// Reads after the last response to a connection, of 200 ms at most.
+/// The most reads that drain a connection after its last response. Each waits at most 200 ms.
 const LAST_READS: usize = 16;
 
-/// What all connections share.
+/// The state that all connections share.
 struct Server {
     context: Rc<Context>,
     counts: Arc<Counts>,
     guard: Guard,
-    /// The connections that have shown no token. Ringing its bell ends one.
+    /// The connections that have sent no valid token. Ringing a connection's bell closes it.
     unauthenticated: RefCell<Unauthenticated<Bell>>,
 }
 
-/// Accepts for ever. At the limit, a new connection displaces one that has shown no token.
+/// Accepts connections forever. At the limit, a new connection displaces one that has sent no valid token.
 pub(super) async fn serve(
     listener: Listener,
     context: Rc<Context>,
@@ -101,7 +104,8 @@ pub(super) async fn serve(
         // Connections that were displaced end now, and those that were accepted get to read their request.
         env::yield_now().await;
         let Ok((mut stream, peer)) = listener.accept().await else {
-            // Out of descriptors or a connection that was gone again: a pause lets others finish.
+            // The process is out of descriptors, or the connection has closed already. A pause lets other
+            // connections finish.
             sleep(Duration::from_millis(50)).await;
             continue;
         };
@@ -110,7 +114,7 @@ pub(super) async fn serve(
             server.counts.turned_away.fetch_add(1, Ordering::Relaxed);
             let victim = server.unauthenticated.borrow_mut().evict();
             let Some((_, bell)) = victim else {
-                // The answer fits the socket's buffer; one that does not take it at once gets none.
+                // The refusal fits into the socket's buffer, so it is sent with only a short timeout.
                 let body = format!("too many connections; the limit is {}\n", limits.connections_max);
                 let refusal = Response::text(503, body).to_bytes(false, true);
                 env::detach(
@@ -120,16 +124,16 @@ pub(super) async fn serve(
             };
             bell.ring();
         }
-        // Whoever forgets connections must not keep others from asking whether the node lives.
+        // A client that leaks connections must not block the liveness checks of others.
         let is_crowded = limits.connections_max / 2 <= open;
         let idle_wait = if is_crowded { limits.idle_wait.min(CROWDED_WAIT) } else { limits.idle_wait };
         let bell = Bell::new();
         server.unauthenticated.borrow_mut().insert(id, &peer, bell.clone());
         server.counts.connections.fetch_add(1, Ordering::Relaxed);
-        let place = Place { server: server.clone(), id };
+        let permit = ConnectionPermit { server: server.clone(), id };
         env::detach(async move {
-            // An error is the client's connection breaking, which is no news.
-            let served = async { drop(begin(stream, &place, Limits { idle_wait, ..limits }).await) };
+            // An error only means that the client's connection broke, which is not worth logging.
+            let served = async { drop(begin(stream, &permit, Limits { idle_wait, ..limits }).await) };
             future::or(served, bell.rung()).await;
         });
     }
@@ -152,10 +156,12 @@ impl Endpoint {
     /// Serves a connection on which `request` has arrived.
     pub async fn serve(self, request: Vec<u8>, response: Sender<Vec<u8>>) {
         self.0.counts.connections.fetch_add(1, Ordering::Relaxed);
-        let (mut stream, place) =
-            (InMemory { request: io::Cursor::new(request), response }, Place { server: self.0, id: 0 });
+        let (mut stream, permit) = (
+            InMemory { request: io::Cursor::new(request), response },
+            ConnectionPermit { server: self.0, id: 0 },
+        );
         // An error means that the client has gone.
-        let _ = converse(&mut stream, &place, Limits::default()).await;
+        let _ = serve_requests(&mut stream, &permit, Limits::default()).await;
     }
 }
 
@@ -183,13 +189,13 @@ impl AsyncWrite for InMemory {
     }
 }
 
-/// A connection's place among the allowed ones; given back when dropped.
-struct Place {
+/// Counts one connection towards the limit until it is dropped.
+struct ConnectionPermit {
     server: Rc<Server>,
     id: u64,
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.server.unauthenticated.borrow_mut().remove(self.id);
         self.server.counts.connections.fetch_sub(1, Ordering::Relaxed);
@@ -197,9 +203,9 @@ impl Drop for Place {
 }
 
 /// Runs the TLS handshake, if there is one, and then the requests.
-async fn begin(mut stream: Box<dyn Stream>, place: &Place, limits: Limits) -> io::Result<()> {
-    let Some(credentials) = &place.server.guard.tls else {
-        return converse(&mut stream, place, limits).await;
+async fn begin(mut stream: Box<dyn Stream>, permit: &ConnectionPermit, limits: Limits) -> io::Result<()> {
+    let Some(credentials) = &permit.server.guard.tls else {
+        return serve_requests(&mut stream, permit, limits).await;
     };
     let mut first = [0];
     within(limits.transfer_wait, stream.read_exact(&mut first)).await?;
@@ -207,12 +213,12 @@ async fn begin(mut stream: Box<dyn Stream>, place: &Place, limits: Limits) -> io
         let why = "this endpoint requires TLS: use https://, and pass --cacert or --config to quorate\n";
         return refuse(&mut stream, &Response::text(400, why), limits).await;
     }
-    // The byte that was looked at belongs to the handshake.
+    // The byte that was read above is the start of the handshake.
     let unread = |session: &mut rustls::ServerConnection| drop(session.read_tls(&mut &first[..]));
     let handshake = TlsAcceptor::from(credentials.for_admin()).accept_with(stream, unread);
     let log = |error: &io::Error| {
         certificate_refusal(error).into_iter().for_each(|what| {
-            place.server.context.status.audit.log(quorate_replica::events::Event::Warning { what })
+            permit.server.context.status.audit.log(quorate_replica::events::Event::Warning { what })
         })
     };
     let mut stream = Box::new(within(limits.transfer_wait, handshake).await.inspect_err(log)?);
@@ -223,23 +229,27 @@ async fn begin(mut stream: Box<dyn Stream>, place: &Place, limits: Limits) -> io
         }
         Ok(())
     };
-    future::or(revoked, converse(&mut stream, place, limits)).await?;
+    future::or(revoked, serve_requests(&mut stream, permit, limits)).await?;
     within(limits.transfer_wait, stream.close()).await
 }
 
 /// Answers one connection's requests, one after another.
-async fn converse(stream: &mut dyn Stream, place: &Place, limits: Limits) -> io::Result<()> {
-    let Server { context, counts, guard, unauthenticated } = &*place.server;
+async fn serve_requests(
+    stream: &mut dyn Stream,
+    permit: &ConnectionPermit,
+    limits: Limits,
+) -> io::Result<()> {
+    let Server { context, counts, guard, unauthenticated } = &*permit.server;
     let mut bytes = Vec::new();
     loop {
         let request = match take_request(stream, &mut bytes, limits).await? {
-            Taken::Request(request) => request,
-            Taken::End => return Ok(()),
-            Taken::Late => {
+            ReadOutcome::Request(request) => request,
+            ReadOutcome::End => return Ok(()),
+            ReadOutcome::Late => {
                 let late = Response::text(408, "the request did not arrive in time\n");
                 return refuse(stream, &late, limits).await;
             }
-            Taken::Malformed(why) => {
+            ReadOutcome::Malformed(why) => {
                 counts.malformed.fetch_add(1, Ordering::Relaxed);
                 return refuse(stream, &Response::text(why.status(), format!("{why}\n")), limits).await;
             }
@@ -247,7 +257,7 @@ async fn converse(stream: &mut dyn Stream, place: &Place, limits: Limits) -> io:
         let is_admin = check_admin_token(context, &request).is_ok()
             || shows_operator_token(context, &request) == Some(true);
         if is_admin || guard.knows(&request) {
-            unauthenticated.borrow_mut().remove(place.id);
+            unauthenticated.borrow_mut().remove(permit.id);
         }
         let groups = context.probe.groups().map(|access| access.directory.latest());
         let catalog = groups.filter(|_| request.path == "/catalog").map(|groups| groups.catalog.clone());
@@ -283,54 +293,58 @@ async fn converse(stream: &mut dyn Stream, place: &Place, limits: Limits) -> io:
     }
 }
 
-/// What came of waiting for a request.
-enum Taken {
-    /// It is whole, with its body.
+/// The result of waiting for a request.
+enum ReadOutcome {
+    /// A complete request, with its body.
     Request(Request),
-    /// The client is done.
+    /// The client has closed the connection or stayed idle.
     End,
-    /// It began and did not end in time.
+    /// A request began, but did not arrive completely in time.
     Late,
     /// The bytes are not a valid request.
     Malformed(Malformed),
 }
 
-/// Takes the next request off the connection. What follows it stays in `bytes`.
-async fn take_request(stream: &mut dyn Stream, bytes: &mut Vec<u8>, limits: Limits) -> io::Result<Taken> {
+/// Reads the next request. Any bytes after it stay in `bytes`.
+async fn take_request(
+    stream: &mut dyn Stream,
+    bytes: &mut Vec<u8>,
+    limits: Limits,
+) -> io::Result<ReadOutcome> {
     if bytes.is_empty() && read_some(stream, bytes, limits.idle_wait).await? == Some(0) {
-        return Ok(Taken::End);
+        return Ok(ReadOutcome::End);
     }
     if bytes.is_empty() {
-        return Ok(Taken::End);
+        return Ok(ReadOutcome::End);
     }
-    // One deadline for the whole request: bytes that trickle do not prolong it.
-    timeout(limits.transfer_wait, read_whole(stream, bytes)).await.unwrap_or(Ok(Taken::Late))
+    // One deadline covers the whole request, so trickling bytes does not extend it.
+    timeout(limits.transfer_wait, read_whole(stream, bytes)).await.unwrap_or(Ok(ReadOutcome::Late))
 }
 
-async fn read_whole(stream: &mut dyn Stream, bytes: &mut Vec<u8>) -> io::Result<Taken> {
+async fn read_whole(stream: &mut dyn Stream, bytes: &mut Vec<u8>) -> io::Result<ReadOutcome> {
     loop {
         match message::parse(bytes) {
-            Err(why) => return Ok(Taken::Malformed(why)),
+            Err(why) => return Ok(ReadOutcome::Malformed(why)),
             Ok(Some((mut request, head_bytes))) => {
                 let whole = head_bytes + request.body_bytes;
                 while bytes.len() < whole {
                     if read_more(stream, bytes).await? == 0 {
-                        return Ok(Taken::End);
+                        return Ok(ReadOutcome::End);
                     }
                 }
                 request.body = bytes.drain(..whole).skip(head_bytes).collect();
-                return Ok(Taken::Request(request));
+                return Ok(ReadOutcome::Request(request));
             }
             Ok(None) => {
                 if read_more(stream, bytes).await? == 0 {
-                    return Ok(Taken::End);
+                    return Ok(ReadOutcome::End);
                 }
             }
         }
     }
 }
 
-/// Reads what is there, at most a chunk. `bytes` stays bounded: it grows only while a request is not whole.
+/// Reads at most one chunk. `bytes` stays bounded, because it grows only while a request is incomplete.
 async fn read_more(stream: &mut dyn Stream, bytes: &mut Vec<u8>) -> io::Result<usize> {
     let mut chunk = [0; 4096];
     let space = (HEAD_BYTES_MAX + ANY_BODY_BYTES_MAX).saturating_sub(bytes.len());
@@ -340,7 +354,7 @@ async fn read_more(stream: &mut dyn Stream, bytes: &mut Vec<u8>) -> io::Result<u
     Ok(count)
 }
 
-/// As `read_more`, with a time limit; `None` when it has passed.
+/// Like `read_more`, but returns `None` after the timeout `wait`.
 async fn read_some(
     stream: &mut dyn Stream,
     bytes: &mut Vec<u8>,
@@ -357,8 +371,8 @@ pub(super) async fn send(stream: &mut dyn Stream, bytes: &[u8], wait: Duration) 
     within(wait, write).await
 }
 
-/// Sends a last response, then reads what is still under way for a moment: closing on unread bytes resets the connection, and the
-/// client would never see why.
+/// Sends a last response, and then briefly drains the connection. Closing with unread bytes would reset the
+/// connection, and the client would never see the response.
 async fn refuse(stream: &mut dyn Stream, response: &Response, limits: Limits) -> io::Result<()> {
     send(stream, &response.to_bytes(false, true), limits.transfer_wait).await?;
     within(limits.transfer_wait, stream.close()).await?;

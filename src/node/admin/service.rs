@@ -1,4 +1,5 @@
-//! The service thread: starts glommio, listens, runs the keeper, looks after heartbeats, and ends when told.
+//! The admin thread. It starts glommio, serves the admin endpoint, runs the snapshot managers and the control
+//! tasks, and monitors the heartbeats of the event loops.
 
 use super::guard::Guard;
 use super::listener::Listener;
@@ -27,14 +28,15 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Entries of each of glommio's three rings. The plane has few operations under way; the kernel charges rings to the locked memory.
+/// The entries of each of glommio's three rings. The admin thread has few operations in flight, and the
+/// kernel counts rings as locked memory.
 const RING_ENTRIES: usize = 16;
-/// Memory that glommio registers, in each of its rings. It takes at least this; 0 says that no more is wanted.
+/// The least memory that glommio registers in each of its rings. With 0 it takes only its own minimum.
 const REGISTERED_BYTES: usize = 0;
-/// How often heartbeats are looked at and the keeper is woken for good measure.
+/// How often the heartbeats are checked, and the snapshot managers are woken as a precaution.
 const WATCH_PAUSE: Duration = Duration::from_secs(1);
 
-/// How the service plane listens.
+/// The listening options of the admin endpoint.
 #[derive(Clone, Debug)]
 pub(crate) struct ServiceOptions {
     /// Where HTTP is served. Loopback, unless the operator wants otherwise.
@@ -43,9 +45,9 @@ pub(crate) struct ServiceOptions {
     pub limits: Limits,
 }
 
-/// Looks whether glommio can start. It panics where the kernel refuses a ring, so one is made beforehand: the smallest of our own,
-/// whose error names the switch, the filter or the limit.
-pub fn look_ahead() -> Result<(), ServiceError> {
+/// Checks whether glommio can start. glommio panics if the kernel refuses a ring, so this first creates a
+/// minimal ring of our own, whose error names the responsible kernel setting, filter or limit.
+pub fn check_io_uring() -> Result<(), ServiceError> {
     if backend::is_epoll() {
         return Ok(());
     }
@@ -66,7 +68,7 @@ pub fn look_ahead() -> Result<(), ServiceError> {
     Ok(())
 }
 
-/// What glommio says of a start that failed.
+/// Converts glommio's startup error.
 fn explain(error: GlommioError<()>) -> ServiceError {
     match error {
         GlommioError::IoError(error) if error.raw_os_error() == Some(libc::ENOMEM) => {
@@ -76,7 +78,7 @@ fn explain(error: GlommioError<()>) -> ServiceError {
     }
 }
 
-/// The running service plane.
+/// A handle to the running admin thread.
 pub struct Service {
     address: SocketAddr,
     stop: Arc<Stop>,
@@ -132,7 +134,7 @@ impl Service {
         self.address
     }
 
-    /// Ends it. What the keeper was writing is swept at the next start.
+    /// Stops the thread. A partly written snapshot is deleted at the next start.
     #[cfg(test)]
     pub(crate) fn stop(mut self) {
         self.end();
@@ -146,7 +148,7 @@ impl Service {
     pub(crate) fn end(&mut self) {
         self.stop.wanted.store(true, Ordering::SeqCst);
         self.stop.bell.ring();
-        // The node goes down anyway; a panic of the thread has been told by the panic hook.
+        // The node stops anyway, and the panic hook has already reported any panic of the thread.
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
@@ -185,14 +187,14 @@ fn run(
             env::detach(continuous::agent::run(context.clone()));
             env::detach(serve(listener, context, counts, limits, guard));
         }
-        // Whoever waits for the start may be gone; then so is the wish for a service.
+        // If the caller no longer waits for the start, the service is not needed.
         if started.send(Ok(address)).is_err() {
             return;
         }
         while !stop.wanted.load(Ordering::SeqCst) {
             stop.bell.rung().await;
         }
-        // Otherwise the process is about to end.
+        // Only an embedded node cancels its tasks. Any other node's process is about to exit.
         if is_embedded && !backend::is_epoll() {
             env::tasks::cancel_all().await;
         }
@@ -205,7 +207,7 @@ fn run(
         .io_memory(REGISTERED_BYTES)
         .ring_depth(RING_ENTRIES)
         .blocking_thread_pool_placement(PoolPlacement::Unbound(1));
-    match look_ahead().and_then(|()| builder.make().map_err(explain)) {
+    match check_io_uring().and_then(|()| builder.make().map_err(explain)) {
         Ok(executor) => executor.run(serve),
         Err(error) => drop(started.send(Err(error))),
     }
@@ -241,7 +243,8 @@ pub(crate) fn start_tasks(
     (context, counts)
 }
 
-/// Once a second: notes heartbeats, so that `/livez` judges by what was seen, and tells of cores that have become still.
+/// Once a second, samples the heartbeats of the event loops for `/livez`, and logs each core that has
+/// stalled.
 async fn watch(context: Rc<Context>, manager_bells: Vec<ManagerBell>, events: EventSink) {
     let mut known = Vec::new();
     loop {
@@ -257,12 +260,12 @@ async fn watch(context: Rc<Context>, manager_bells: Vec<ManagerBell>, events: Ev
             }
         }
         known = stalled.into_iter().map(|(core, _)| core).collect();
-        // A ring that got lost on the way would otherwise leave a snapshot lying for ever.
+        // A lost wake-up would otherwise leave a snapshot unprocessed forever.
         manager_bells.iter().for_each(Doorbell::ring);
     }
 }
 
-/// The event log's figures.
+/// The metrics of the event log.
 struct EventCounts(EventSink);
 
 impl Metered for EventCounts {

@@ -1,4 +1,4 @@
-//! The service plane over real sockets.
+//! Tests the admin endpoint over real sockets.
 
 use super::server::Limits;
 use super::service::{Service, ServiceOptions};
@@ -27,20 +27,20 @@ use std::time::Duration;
 const TOKEN: &str = "6e6f7420612073656372657420617420616c6c";
 const WAIT: Duration = Duration::from_secs(20);
 
-/// A data plane that answers what the test wants, and remembers the questions.
+/// A mock data plane that gives the answer that the test has set, and records the questions.
 #[derive(Default)]
-struct Oracle {
+struct MockProbe {
     answer: Mutex<Option<Answer>>,
     asked: Mutex<Vec<Ask>>,
     kept: Mutex<Vec<Give<Answer>>>,
 }
 
-impl Probe for Oracle {
+impl Probe for MockProbe {
     fn ask(&self, ask: Ask, answer: Give<Answer>) {
         self.asked.lock().unwrap().push(ask);
         match self.answer.lock().unwrap().clone() {
             Some(known) => {
-                // From another thread, as the data plane does.
+                // Answer from another thread, as the data plane does.
                 let giver = std::thread::spawn(move || answer.give(known));
                 giver.join().unwrap();
             }
@@ -53,7 +53,7 @@ struct Fixture {
     service: Service,
     status: Arc<Status>,
     board: Arc<MetricsBoard>,
-    oracle: Arc<Oracle>,
+    oracle: Arc<MockProbe>,
     _scratch: Scratch,
 }
 
@@ -93,7 +93,7 @@ impl KeyMaker for Maker {
 fn context(
     status: &Arc<Status>,
     board: &Arc<MetricsBoard>,
-    oracle: &Arc<Oracle>,
+    oracle: &Arc<MockProbe>,
     token: Option<Token>,
 ) -> Context {
     Context {
@@ -115,7 +115,7 @@ fn fixture(limits: Limits) -> Fixture {
     std::fs::write(&path, TOKEN).unwrap();
     std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
     let status = Arc::new(Status::new(1, Duration::from_secs(3600), facts()));
-    let (board, oracle) = (Arc::new(MetricsBoard::new(1)), Arc::new(Oracle::default()));
+    let (board, oracle) = (Arc::new(MetricsBoard::new(1)), Arc::new(MockProbe::default()));
     *oracle.answer.lock().unwrap() = Some(Ok("answered at slot 100".into()));
     let context = context(&status, &board, &oracle, Some(Token::read(&path).unwrap()));
     let options = ServiceOptions { address: "127.0.0.1:0".parse().unwrap(), limits };
@@ -212,7 +212,7 @@ fn a_leaderless_node_is_ready_when_it_can_read() {
 }
 
 #[test]
-fn what_changes_something_needs_the_token() {
+fn a_route_that_changes_state_needs_the_token() {
     let fixture = fixture(Limits::default());
     let refused = |client: &Client| match client.post("/leader/transfer?to=2").unwrap_err() {
         ClientError::Refused { status, .. } => status,
@@ -330,7 +330,7 @@ fn a_slow_client_is_sent_away_and_only_a_crowd_with_the_token_fills_the_endpoint
 }
 
 #[test]
-fn members_are_shown_and_changed_by_whoever_has_the_token_and_an_amendment() {
+fn changing_members_needs_the_token_and_a_reconfiguration_request() {
     let fixture = fixture(Limits::default());
     let shown: serde_json::Value =
         serde_json::from_str(&fixture.client(false).get("/members").unwrap().body).unwrap();
@@ -357,7 +357,7 @@ fn members_are_shown_and_changed_by_whoever_has_the_token_and_an_amendment() {
 }
 
 #[test]
-fn an_address_in_use_is_told() {
+fn an_address_in_use_is_reported() {
     let fixture = fixture(Limits::default());
     let address = fixture.service.address();
     let context = context(&fixture.status, &fixture.board, &fixture.oracle, None);

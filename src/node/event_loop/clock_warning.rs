@@ -1,19 +1,20 @@
-//! Tells operators when this node's clock disagrees with its peers' or with the time of the log.
+//! Warns operators when this node's clock disagrees with its peers' clocks or with the time of the log.
 
 use quorate_replica::events::{Event, EventSink};
 use quorate_replica::groups::status::ReplicaStatus;
 
-/// The warning, from one look a second to the next.
+/// The state of the warning, which is checked once a second.
 #[derive(Default)]
 pub(crate) struct ClockWarning {
-    /// Whether the node's clock was wrong, and whether the log was ahead, at the last look.
+    /// Whether the node's clock was wrong, and whether the log was ahead, at the last check.
     seen: (bool, bool),
-    /// The same as it was last logged.
+    /// The same two flags, as last logged.
     logged: (bool, bool),
 }
 
 impl ClockWarning {
-    /// The present warning. It must hold for two looks, because a node that was paused reads its peers' clocks late.
+    /// Returns the current warning. A condition must hold for two checks, because a node that was paused
+    /// reads its peers' clocks late.
     pub fn look(&mut self, status: &ReplicaStatus, events: &EventSink) -> Option<String> {
         let (skew_ms, lead_ms) = (status.clock_skew_ms.get() as i64, status.log_lead_ms.get());
         let now = (skew_ms != 0, lead_ms != 0);

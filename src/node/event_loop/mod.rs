@@ -1,7 +1,8 @@
-//! The loop of one core: reap, hand out completions, let each agent work once, park when none of them did anything.
+//! The event loop of one data-plane thread, which is called a *core* here. Each turn reaps I/O completions,
+//! delivers them to the agents, and lets each agent work once. The thread parks when no agent did any work.
 //!
-//! Completions alone are no reason for another turn: all agents have worked since. So whoever changes a number that an agent before it
-//! reads counts that as work.
+//! Completions alone do not cause another turn, because all agents have worked since they were delivered. So
+//! an agent must report work if it changes a shared counter that an earlier agent reads.
 
 pub(crate) mod clock_warning;
 pub(crate) mod reporting;
@@ -18,26 +19,27 @@ use reporting::Watch;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often agents tell their figures.
+/// How often agents report their metrics.
 pub(crate) const REPORT_EVERY: Duration = Duration::from_secs(1);
-/// A shorter turn makes no peer time out, with the default timeouts.
+/// A turn of at least this length is reported to the agents as a pause. With the default timeouts, a shorter
+/// turn makes no peer time out.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 
-/// What one core runs, and what it shares with the rest of the node.
+/// The agents of one thread, and the state that the thread shares with the rest of the node.
 pub struct Core {
     /// In the order of the placement.
     pub agents: Vec<Box<dyn NodeAgent>>,
-    /// Places of those that have begun already (`ahead`).
+    /// The indexes of the agents that were started early (`early_agents`).
     pub begun: Vec<usize>,
-    /// Wakes the other cores: those that take from rings or read numbers of this one.
+    /// Wake the other threads that read this thread's rings or shared counters.
     pub neighbours: Vec<Arc<dyn Doorbell>>,
-    /// Tells operators what happens here.
+    /// Publishes this thread's metrics, events and heartbeats.
     pub watch: Watch,
-    /// 1 once the node ends.
+    /// Set to 1 to stop the loop.
     pub stop: SharedCounter,
 }
 
-/// Begins an agent at its place.
+/// Starts an agent. `slot` is its index on the thread.
 pub(super) fn start(
     slot: usize,
     agent: &mut dyn NodeAgent,
@@ -48,7 +50,7 @@ pub(super) fn start(
     with_retries(|| agent.start(slot as u8, driver)).map_err(|error| CoreError::Start { agent: name, error })
 }
 
-/// Runs until `stop` is set. `started` is called once all agents have begun.
+/// Runs until `stop` is set. Calls `started` once all agents have started.
 pub(crate) fn run(core: Core, driver: &mut dyn Driver, started: impl FnOnce()) -> Result<(), CoreError> {
     let mut running = Running::begin(core, driver)?;
     started();
@@ -64,7 +66,7 @@ pub(crate) fn run(core: Core, driver: &mut dyn Driver, started: impl FnOnce()) -
     Ok(())
 }
 
-/// A core whose agents have begun.
+/// A core whose agents have started.
 pub(super) struct Running {
     core: Core,
     completions: Vec<Completion>,
@@ -72,7 +74,7 @@ pub(super) struct Running {
 }
 
 impl Running {
-    /// Begins all agents that have not begun yet.
+    /// Starts all agents that were not started early.
     pub(super) fn begin(mut core: Core, driver: &mut dyn Driver) -> Result<Running, CoreError> {
         let begun = &core.begun;
         for (slot, agent) in core.agents.iter_mut().enumerate().filter(|(slot, _)| !begun.contains(slot)) {
@@ -81,7 +83,8 @@ impl Running {
         Ok(Running { core, completions: Vec::new(), report_at: Instant::ZERO })
     }
 
-    /// One turn; returns how much was done. Completions of operations that no agent here has asked for are added to `others`.
+    /// Runs one turn, and returns the amount of work done. Completions that belong to no agent of this core
+    /// are added to `others`.
     pub(super) fn turn(&mut self, driver: &mut dyn Driver, others: &mut Vec<Completion>) -> usize {
         let core = &mut self.core;
         driver.reap(&mut self.completions);
@@ -113,15 +116,16 @@ impl Running {
         done
     }
 
-    /// When the next one is due although nothing has come.
+    /// The time at which the next turn is due, even without any input.
     pub(super) fn deadline(&self) -> Instant {
         self.core.agents.iter().filter_map(|a| a.deadline()).fold(self.report_at, Instant::min)
     }
 }
 
-/// Lets each agent work once. Returns how much was done.
+/// Lets each agent work once. Returns the amount of work done.
 ///
-/// The clock is read after agents that did something: most have nothing to do in most turns, and reading it would cost more than they.
+/// The clock is read only after an agent that did work. Most agents are idle in most turns, and reading the
+/// clock would cost more than their call.
 fn work(core: &mut Core, driver: &mut dyn Driver) -> usize {
     let start = clock::monotonic();
     let mut done = 0;

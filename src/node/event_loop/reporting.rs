@@ -1,7 +1,8 @@
-//! What a core tells operators: figures once a second, events when something has changed, heartbeats every turn.
+//! Reports the state of a data-plane thread (a *core*) to operators: metrics once a second, log events when
+//! something changes, and a heartbeat in every turn.
 
 use super::clock_warning::ClockWarning;
-use super::shard_reporting::{CatalogReporter, LinksSight, LogReporter, disk_error};
+use super::shard_reporting::{CatalogReporter, LinksReporter, LogReporter, disk_error};
 use quorate_consensus::Cause;
 use quorate_core::base::ring::Consumer;
 use quorate_core::base::{EpochTerm, NodeId, SharedCounter};
@@ -23,42 +24,43 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A turn of an agent that is longer is told as an event: it kept every other agent of its core waiting.
+/// An agent's turn that takes longer is logged as a stall, because it kept every other agent of its thread
+/// waiting.
 const STALL: Duration = Duration::from_millis(50);
 
-/// The changes that one core sees first; cores without them watch their figures only.
+/// The sources of status that one thread observes. A thread without any reports only its metrics.
 #[derive(Default)]
 pub(crate) struct Reporters {
-    /// Links that came and went (the core of `net`).
+    /// Events about peer links that went up or down, on the thread that runs `rx`.
     pub links: Option<Consumer<LinkEvent>>,
-    /// Where that core publishes them for clients (`front::Facts::unlinked`).
+    /// The bit mask of peers without a link, which that thread publishes for clients
+    /// (`front::Facts::unlinked`).
     pub unlinked: SharedCounter,
-    /// Who leads (the core of the replica).
+    /// Reports the state of group 1's replica, on the replica's thread.
     pub replica: Option<ReplicaReporter>,
-    /// Who is in the group (the core of whoever says so).
+    /// Reports membership changes.
     pub members: Option<MembersReporter>,
-    /// The catalog of groups (the core of shard 0's replica).
+    /// Reports catalog changes, on the thread of shard 0's replica.
     pub catalog: Option<CatalogReporter>,
-    /// Takes `links` on the shards after the first.
-    pub shard_links: Option<LinksSight>,
-    /// The log of a shard after the first (the core of its replica).
+    /// Handles the events of `links` on the shards after the first.
+    pub shard_links: Option<LinksReporter>,
+    /// Reports the log of a shard after the first, on the thread of its replica.
     pub shard_log: Option<LogReporter>,
 }
 
-/// Who is in the group, as it is told when that changes.
+/// Logs each change of the membership.
 pub(crate) struct MembersReporter {
     membership: SharedMembership,
     seen: u64,
     epoch: u64,
 }
 
-/// What the replica's core shows.
+/// Publishes the status of group 1's replica, and logs its changes.
 pub struct ReplicaReporter {
     /// This node's id.
     pub me: NodeId,
-    /// The replica's numbers.
     pub status: ReplicaStatus,
-    /// The store's newest slot.
+    /// The last slot that the store has applied.
     pub applied: SharedCounter,
     /// The store's logical bytes.
     pub memory: SharedCounter,
@@ -66,11 +68,9 @@ pub struct ReplicaReporter {
     pub connections: SharedCounter,
     /// The set of peers without a link, as a bit mask; passed on to `Reporters::unlinked`.
     pub unlinked: SharedCounter,
-    /// Who is in the group.
     pub membership: SharedMembership,
-    /// As last told: how many changes of it.
+    /// The number of membership changes that were reported so far.
     pub membership_seen: u64,
-    /// What the log says of itself.
     pub log: LogStatus,
     /// The leader that was last reported.
     pub leader: u64,
@@ -78,15 +78,14 @@ pub struct ReplicaReporter {
     pub term: u64,
     /// The election count that was last reported.
     pub elections: u64,
-    /// 1 when a state that came in could not become the store's.
+    /// 1 if the store could not load a received snapshot.
     pub damaged: SharedCounter,
     /// Whether `damaged` was set at the last check.
     pub is_damaged: bool,
-    /// As last told: the disk of the log.
+    /// Whether the log's disk was full at the last check.
     pub is_full: bool,
-    /// The feature level in force, and as it was last logged.
+    /// The current feature level, and the level that was last logged.
     level: (SharedCounter, u64),
-    /// What is known of each peer.
     pub(crate) peers: BTreeMap<NodeId, PeerCounters>,
     clock: ClockWarning,
 }
@@ -106,7 +105,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// For the core of that number; `labels` are on every figure.
+    /// Creates the reporter of the thread with the index `core`. `labels` are added to every metric.
     pub(crate) fn new(
         core: usize,
         status: Arc<Status>,
@@ -117,14 +116,14 @@ impl Watch {
         reporters: Reporters,
     ) -> Watch {
         let (figures, turns) = (Figures::new(labels), Turns::new(agents));
-        // The board gives back what lay there, so both copies need the labels.
+        // `publish` swaps the metrics with the board's copy, so both copies need the labels.
         board.publish(core, &mut figures.clone());
         let shard = labels.iter().find(|(name, _)| *name == "shard").and_then(|(_, it)| it.parse().ok());
         let (shard, roles) = (shard.unwrap_or(0), agents.join(" "));
         Watch { core, shard, roles, status, board, events, figures, turns, reporters }
     }
 
-    /// An agent has taken a turn.
+    /// Records the duration of an agent's turn.
     pub(crate) fn turn(&mut self, index: usize, took: Duration) {
         self.turns.note(index, took);
     }
@@ -134,12 +133,12 @@ impl Watch {
         self.events.emit(Event::Warning { what });
     }
 
-    /// The event loop turns.
+    /// Records a heartbeat, which shows that the event loop runs.
     pub(crate) fn beat(&self) {
         self.status.beat(self.core);
     }
 
-    /// Something was done: perhaps there is something to tell.
+    /// Reports any changes of links, catalog, members and leader. Call it after a turn that did work.
     pub(crate) fn look(&mut self) {
         if let Some(links) = &mut self.reporters.links {
             while let Some(event) = links.pop() {
@@ -147,7 +146,7 @@ impl Watch {
                     reporter.publish(&self.status, &self.events, event);
                 } else {
                     publish_link(&self.reporters.unlinked, &event);
-                    tell_link(&self.status, &self.events, event);
+                    report_link(&self.status, &self.events, event);
                 }
             }
         }
@@ -160,12 +159,12 @@ impl Watch {
         if let Some(reporter) = &mut self.reporters.replica
             && reporter.look(&self.events)
         {
-            // Who asks who leads is not told who led a second ago.
+            // Publish a new leader at once, not only with the next periodic report.
             self.status.update(|facts| reporter.fill(facts));
         }
     }
 
-    /// Once a second.
+    /// Publishes the metrics and the status. Call it once a second.
     pub(crate) fn report(&mut self, agents: &[Box<dyn NodeAgent>], driver: &dyn Driver) {
         self.figures.clear();
         driver.report(&self.core.to_string(), &mut self.figures);
@@ -216,7 +215,7 @@ impl Watch {
 }
 
 impl MembersReporter {
-    /// Who is in it now need not be told.
+    /// The membership at startup is not logged.
     pub fn new(membership: SharedMembership) -> MembersReporter {
         let epoch = membership.latest().membership.epoch;
         MembersReporter { membership, seen: 0, epoch }
@@ -234,7 +233,6 @@ impl MembersReporter {
 }
 
 impl ReplicaReporter {
-    /// Nothing has been told yet.
     pub(crate) fn new(
         me: NodeId,
         (status, store): (&ReplicaStatus, &StoreStatus),
@@ -264,7 +262,7 @@ impl ReplicaReporter {
         }
     }
 
-    /// Tells what has changed. True if it is who leads.
+    /// Logs what has changed. Returns true if the leader, the term or the election count has changed.
     fn look(&mut self, events: &EventSink) -> bool {
         self.look_at_state(events);
         let (leader, term) = (self.status.leader.get(), self.status.term.get());
@@ -287,7 +285,8 @@ impl ReplicaReporter {
         true
     }
 
-    /// Tells when the log's disk is full, or no longer, and when a state came in that cannot be.
+    /// Logs when the log's disk becomes full or has space again, when the feature level rises, and when a
+    /// received snapshot cannot be loaded.
     fn look_at_state(&mut self, events: &EventSink) {
         let full = disk_error(&self.log);
         if full.is_some() != self.is_full {
@@ -310,7 +309,7 @@ impl ReplicaReporter {
         }
     }
 
-    /// The other members, each as its link stands.
+    /// Updates the list of peers after a membership change, and keeps the known state of each link.
     fn fill_peers(&mut self, facts: &mut Facts) {
         let Some(current) = self.membership.news(&mut self.membership_seen) else { return };
         let known = std::mem::take(&mut facts.peers);
@@ -353,10 +352,11 @@ fn publish_link(unlinked: &SharedCounter, event: &LinkEvent) {
     }
 }
 
-fn tell_link(status: &Status, events: &EventSink, event: LinkEvent) {
+fn report_link(status: &Status, events: &EventSink, event: LinkEvent) {
     let set = |peer: NodeId, up: bool, why: Option<String>| {
         status.update(|facts| {
-            // Links learn of a new member before this does, and end when one has left; of clients nothing is shown.
+            // A new member's link can come up before the status lists that member, and a removed member's
+            // link can go down afterwards. Native clients are not listed.
             let is_known = facts.peers.iter().any(|p| p.node == peer.0);
             let is_new = up && !is_known && usize::from(peer.0) <= NODES_MAX;
             facts.peers.extend(is_new.then(|| PeerFacts { node: peer.0, ..PeerFacts::default() }));
@@ -394,7 +394,8 @@ mod tests {
         reporter
     }
 
-    /// What is told once these are the replica's leader, term, elections and cause.
+    /// Returns the events that are logged after the replica's leader, term, election count and cause are set
+    /// to `now`.
     fn emitted(reporter: &mut ReplicaReporter, now: (u64, u64, u64, Cause)) -> Vec<(&'static str, Severity)> {
         let (sink, events) = EventSink::new();
         reporter.status.leader.set(now.0);
@@ -407,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_leader_is_a_warning_unless_it_handed_over_and_only_who_stands_tells_of_an_election() {
+    fn a_lost_leader_is_a_warning_unless_it_handed_over_and_only_a_candidate_logs_an_election() {
         let mut reporter = reporter();
         let (start, silence, orderly) = (Cause::Start, Cause::Silence, Cause::HandedOver);
         assert_eq!(emitted(&mut reporter, (2, 1, 0, start)), [("leader_elected", Severity::Info)]);
@@ -421,7 +422,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_told_when_they_change_and_terms_by_their_epoch() {
+    fn membership_changes_are_logged_and_terms_are_shown_with_their_epoch() {
         let ((sink, events), mut reporter) = (EventSink::new(), reporter());
         let mut members = MembersReporter::new(reporter.membership.clone());
         members.look(&sink);
@@ -448,22 +449,22 @@ mod tests {
         let ((sink, _events), status) = (EventSink::new(), Status::new(1, STALL, Facts::default()));
         let shown = || status.facts().peers.iter().map(|peer| (peer.node, peer.up)).collect::<Vec<_>>();
         let (peer, text) = (NodeId(3), String::new);
-        tell_link(&status, &sink, LinkEvent::Up { peer, address: text() });
+        report_link(&status, &sink, LinkEvent::Up { peer, address: text() });
         assert_eq!(shown(), [(3, true)], "its link may come before it is known as a member");
-        tell_link(&status, &sink, LinkEvent::Down { peer, why: text() });
+        report_link(&status, &sink, LinkEvent::Down { peer, why: text() });
         assert_eq!(shown(), [(3, false)]);
         status.update(|facts| facts.peers.clear());
-        tell_link(&status, &sink, LinkEvent::Down { peer, why: text() });
+        report_link(&status, &sink, LinkEvent::Down { peer, why: text() });
         assert_eq!(shown(), []);
     }
 
     #[test]
-    fn every_cause_stands_at_its_number() {
+    fn every_cause_is_listed_at_its_index() {
         assert!(Cause::ALL.iter().enumerate().all(|(number, cause)| *cause as usize == number));
     }
 
     #[test]
-    fn a_full_disk_and_its_end_and_a_damaged_state_are_told_once_each() {
+    fn a_full_disk_its_recovery_and_a_damaged_snapshot_are_logged_once_each() {
         let ((sink, events), mut reporter) = (EventSink::new(), reporter());
         let mut look = |space, damaged| {
             reporter.log.space.set(space);

@@ -1,4 +1,5 @@
-//! What operators see of the shards after the first, and of the catalog. Shard 0 reports through `reporting`, together with group 1.
+//! Reports the state of the shards after the first, and of the catalog, to operators. Shard 0 reports through
+//! `reporting`, together with group 1.
 
 use quorate_core::base::{NodeId, SortedSet};
 use quorate_core::wire::hop::LinkEvent;
@@ -42,16 +43,17 @@ pub(crate) fn disk_error(log: &LogStatus) -> Option<String> {
     (log.space.get() < LOG_SPACE_MIN).then(|| why.into())
 }
 
-/// Publishes one shard's links. When a peer goes, all its links do, so a shard logs only what shard 0 does not.
-pub(crate) struct LinksSight {
+/// Publishes one shard's links. When a peer fails, the links of all shards fail, so a shard logs only the
+/// events that shard 0 does not log.
+pub(crate) struct LinksReporter {
     shard: u8,
     /// The peers whose link this shard has logged as down.
     logged: SortedSet<NodeId>,
 }
 
-impl LinksSight {
-    pub fn new(shard: u8) -> LinksSight {
-        LinksSight { shard, logged: SortedSet::new() }
+impl LinksReporter {
+    pub fn new(shard: u8) -> LinksReporter {
+        LinksReporter { shard, logged: SortedSet::new() }
     }
 
     pub fn publish(&mut self, status: &Status, events: &EventSink, event: LinkEvent) {

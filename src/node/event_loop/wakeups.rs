@@ -15,18 +15,18 @@ use std::time::Duration;
 
 const FEEDBACK_EVERY: Duration = Duration::from_millis(2);
 
-/// The last agent of its thread.
+/// Wakes the other threads. It runs as the last agent of its thread.
 #[derive(Default)]
 pub(crate) struct Wakeups {
-    /// Each ring that the thread writes, its count at the last look, and its reader.
+    /// Each ring that the thread writes, with its count of arrivals at the last check, and its reader.
     rings: Vec<(Arrivals, usize, Arc<dyn Doorbell>)>,
-    /// The threads that read its counters.
+    /// The threads that read this thread's shared counters.
     readers: Vec<Arc<dyn Doorbell>>,
     has_worked: Arc<HasWorked>,
     feedback_at: Instant,
 }
 
-/// The event loop rings it after each turn with work.
+/// A flag that the event loop sets, by ringing it, after each turn that did work.
 #[derive(Default)]
 struct HasWorked(AtomicBool);
 
@@ -49,7 +49,7 @@ impl Wakeups {
         self.rings.is_empty() && self.readers.is_empty()
     }
 
-    /// What the event loop must ring in place of the other threads.
+    /// Returns the doorbell that the event loop must ring instead of those of the other threads.
     pub fn doorbell(&self) -> Arc<dyn Doorbell> {
         self.has_worked.clone()
     }

@@ -1,7 +1,8 @@
-//! [`Discovery`]: how a native client learns the catalog and the nodes without trusting any of them.
+//! [`Discovery`] lets a native client learn the catalog and the membership without trusting any single node.
 //!
-//! It adopts what the operator has signed, and anything else once more than a third of the voters have sent the same bytes. An old
-//! catalog could route a Byzantine-tolerant key to a weaker class, so the client serves nothing until a majority has no newer one.
+//! It adopts a catalog or membership that the operator has signed. It adopts an unsigned one once more than a
+//! third of the voters have sent the same bytes. An old catalog could route a Byzantine-tolerant key to a
+//! weaker class, so the client serves nothing until a majority reports no newer catalog.
 
 use quorate_catalog::Catalog;
 use quorate_core::base::{Digest, NodeId, NodeSet, SortedMap, level};
@@ -13,7 +14,7 @@ use quorate_replica::replica::agent::native_clients::Versions;
 
 pub(super) struct Discovery {
     pub directory: Directory,
-    /// What each node has sent last.
+    /// The latest report of each node.
     versions: SortedMap<NodeId, Versions>,
     catalogs: SortedMap<NodeId, Digest>,
     memberships: SortedMap<NodeId, Digest>,
@@ -74,7 +75,7 @@ impl Discovery {
             || self.is_over(3, &self.versions, |it| level::is_served(it.level))
     }
 
-    /// Whether more than one voter in `share` has sent something that `counts`.
+    /// Whether more than `1 / share` of the voters have sent a value that satisfies `counts`.
     fn is_over<T>(&self, share: usize, sent: &SortedMap<NodeId, T>, counts: impl Fn(&T) -> bool) -> bool {
         let voters: NodeSet = self.directory.membership().latest().membership.voters();
         voters.len() < share * voters.iter().filter(|node| sent.get(node).is_some_and(&counts)).count()

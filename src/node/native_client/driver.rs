@@ -1,8 +1,9 @@
-//! A driver for somebody whose thread runs agents too: they work whenever he reaps or parks.
+//! An I/O driver that runs a native client's agents on the caller's thread, whenever the caller reaps or
+//! parks.
 //!
-//! So a load and the native client that it goes through share a thread, a ring and a wake-up, as an application has it that links the client,
-//! and what they say to each other stays in memory (`io::pipe`). Such agents take nothing from other threads: no doorbell wakes who is parked
-//! here.
+//! A load generator and its native client then share a thread, an io_uring and a wake-up, as in an
+//! application that links the client. Their traffic stays in memory (`io::pipe`). These agents cannot receive
+//! anything from other threads, because no doorbell wakes a caller that is parked here.
 
 use crate::event_loop::{Core, Running};
 use quorate_core::base::{Instant, Stamp};
@@ -19,16 +20,16 @@ use std::sync::Arc;
 pub struct InlineAgentsDriver {
     driver: Uring,
     pipes: Pipes,
-    /// Elsewhere while they work: this is their driver then.
+    /// `None` while the agents work, during which they use this value as their driver.
     agents: Option<Running>,
-    /// The place behind the last agent's.
+    /// The agent index for the caller's operations, which follows the last agent's.
     guest: u8,
-    /// What the guest's operations came to, until he reaps it.
+    /// The completions of the caller's operations, until the caller reaps them.
     waiting: Vec<Completion>,
 }
 
 impl InlineAgentsDriver {
-    /// Begins all agents. They go on for as long as the driver is used.
+    /// Starts all agents. They run for as long as the driver is used.
     pub(crate) fn begin(core: Core, driver: Uring) -> Result<InlineAgentsDriver, CoreError> {
         let (pipes, guest) = (Pipes::default(), core.agents.len() as u8);
         let mut beside = InlineAgentsDriver { driver, pipes, agents: None, guest, waiting: Vec::new() };

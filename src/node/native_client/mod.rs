@@ -1,11 +1,11 @@
-//! A native client as a process: Redis clients on one side, and every node on the other.
+//! The native client (`quorate client`): a proxy that serves Redis clients, and has peer links to every node.
 //!
 //! ```text
 //! Redis clients -> take -> router -> seal -> tx -> the members of each group
 //!                  reply <- router <- open <- rx <- the members of each group
 //! ```
-//! It has the agents of a node, with the router in place of the replica, the log and the store. It takes a reply of a Byzantine-tolerant
-//! class only from f + 1 members.
+//! It has the agents of a node, with the router in place of the replica, the log and the store. It accepts a
+//! reply of a Byzantine-tolerant class only if f + 1 members agree on it.
 
 mod discovery;
 pub(crate) mod driver;
@@ -53,8 +53,8 @@ use router::GroupRouter;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-/// What this process knows of the length of replies, for want of a store: it bounds the memory that a connection's replies may take
-/// before they come. A longer reply comes all the same.
+/// The assumed maximum string length, in bytes, because this process has no store that knows it. It is used
+/// to reserve memory for a connection's replies before they arrive. A longer reply is still delivered.
 const STRING_BYTES: u64 = 16 << 10;
 /// The assumed maximum key length, in bytes. Like `STRING_BYTES`, it is used to estimate reply sizes.
 const KEY_BYTES: u64 = 1 << 10;
@@ -62,22 +62,23 @@ const KEY_BYTES: u64 = 1 << 10;
 /// Each shard takes four agents, and a thread has at most 255.
 const SHARDS_MAX: u8 = 62;
 
-/// Which client this process is.
+/// The configuration and identity of a native client.
 #[derive(Clone, Debug)]
 pub struct NativeClientSetup {
-    /// The cluster, as any of its nodes knows it.
+    /// The configuration of any node of the cluster.
     pub config: Resolved,
     /// The client's private key.
     pub secret: SecretKey,
-    /// Who is in the group, as far as is known beforehand.
+    /// The epoch certificates that are known at startup.
     pub chain: CertificateChain,
     /// Where Redis clients connect.
     pub listen: String,
-    /// The number of this life, above those of all earlier ones: members turn away whoever comes back from an earlier life.
+    /// The number of this run of the process. It must exceed all earlier ones, because members reject an
+    /// older incarnation.
     pub incarnation: u64,
 }
 
-/// What the agents share with the thread that acts on signals.
+/// The counters that the agents share with the thread that handles signals.
 #[derive(Clone, Default)]
 struct Shared {
     front_ends: OnceLock<FrontEnds>,
@@ -85,7 +86,7 @@ struct Shared {
     core: SharedCounter,
     clients: SharedCounter,
     stop: SharedCounter,
-    /// How many members there are.
+    /// The number of members.
     replicas: SharedCounter,
 }
 
@@ -99,13 +100,13 @@ struct Network {
 }
 
 impl NativeClientSetup {
-    /// Its name: the key says it.
+    /// Returns the id under which the membership lists this client's key.
     pub(crate) fn id(&self) -> Option<NodeId> {
         let key = self.secret.public();
         self.chain.latest().clients.iter().find(|client| client.key == key).map(|client| client.id)
     }
 
-    /// Like [`run`](Self::run), and SIGHUP reloads settings from `source`.
+    /// Runs the client until a signal stops it. SIGHUP reloads settings from `source`.
     pub fn run(&self, source: Option<Source>, announce: impl FnOnce(NodeId)) -> Result<(), RunError> {
         let id = self.listed()?;
         let format = match self.config.log_lines.format {
@@ -114,13 +115,14 @@ impl NativeClientSetup {
         };
         let (events, lines) = LogLines::start(format, id.0)
             .map_err(machine("cannot start the logging thread", "raise the process limit (ulimit -u)"))?;
-        let ended = self.live(id, source, &events, announce);
+        let ended = self.run_until_stopped(id, source, &events, announce);
         drop(events);
         lines.join();
         ended
     }
 
-    /// Runs on the calling thread, for whoever uses the driver; there is no orderly end. Its events are told to nobody.
+    /// Runs the client on the calling thread, whenever the caller uses the returned driver. There is no
+    /// graceful shutdown, and log events are discarded.
     pub fn beside(&self) -> Result<InlineAgentsDriver, RunError> {
         let (id, driver) = (self.listed()?, self.driver()?);
         let core = self.core(id, &EventSink::new().0, &Shared::default(), None, driver.doorbell());
@@ -146,7 +148,7 @@ impl NativeClientSetup {
         Ok(Uring::new(ring_options(&self.config))?)
     }
 
-    fn live(
+    fn run_until_stopped(
         &self,
         id: NodeId,
         mut source: Option<Source>,
@@ -164,7 +166,7 @@ impl NativeClientSetup {
             loop {
                 select! {
                     recv(ended) -> _ => return,
-                    recv(signals) -> _ => return end_in_order(&shared, doorbell.as_ref(), self.config.times.drain_within),
+                    recv(signals) -> _ => return shut_down_gracefully(&shared, doorbell.as_ref(), self.config.times.drain_within),
                     recv(hangups) -> _ => (),
                 }
                 if let Some((source, front_ends)) = source.as_mut().zip(shared.front_ends.get()) {
@@ -296,7 +298,7 @@ impl NativeClientSetup {
     ) -> router::ShardRings {
         let (config, Sizes { ring_values, few, .. }) = (&self.config, Sizes::NODE);
         let origin = Origin { node: id, lane: 0, boot: self.incarnation };
-        // Members come and go.
+        // Create counters for every possible position, because the membership can change.
         let peers: BTreeMap<NodeId, PeerCounters> =
             (1..=NODES_MAX as u8).map(|id| (NodeId(id), PeerCounters::default())).collect();
         let (incoming, opened, outgoing, sealed) =
@@ -343,13 +345,14 @@ impl NativeClientSetup {
                 ClientAuth::Sign => Auth::Sign,
                 ClientAuth::Mac => Auth::Mac,
             },
-            // The first attempt goes to one replica, which may be down: a few round trips, and time for three more.
+            // The first attempt goes to one replica, which may be down. Wait for a few round trips, and leave
+            // time for three more attempts.
             retry_after: answer_within / 10,
             answer_within,
         }
     }
 
-    /// What Redis clients are told of this process: it is alone, and takes everything.
+    /// How this process presents itself to Redis clients: as the only node, which serves all keys.
     fn view(&self, me: NodeId, boot: u64, shared: &Shared) -> View {
         View {
             node: me,
@@ -380,8 +383,9 @@ impl NativeClientSetup {
     }
 }
 
-/// Lets the agents answer the open commands, for `within` at most, and then stops them.
-fn end_in_order(shared: &Shared, doorbell: &dyn Doorbell, within: std::time::Duration) {
+/// Shuts down gracefully: lets the agents answer the open commands, for at most `within`, and then stops
+/// them.
+fn shut_down_gracefully(shared: &Shared, doorbell: &dyn Doorbell, within: std::time::Duration) {
     shared.drain.set(1);
     wait::until(within, DRAIN_PAUSE, || {
         doorbell.ring();

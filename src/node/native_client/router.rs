@@ -61,7 +61,7 @@ pub(super) struct GroupRouter {
     ports: Ports,
     shards: Vec<Shard>,
     discovery: Discovery,
-    /// Each with its count of changes.
+    /// This field and `current` each hold the latest value, with the count of changes seen.
     groups: (Arc<Groups>, u64),
     current: (Arc<CurrentMembership>, u64),
     is_current: bool,
@@ -73,7 +73,8 @@ pub(super) struct GroupRouter {
     backlogs: SortedMap<GroupId, VecDeque<(Demand, Instant)>>,
     answers: VecDeque<(GroupId, Answer)>,
     effects: Effects,
-    /// It gets the numbers of subscribers from the nodes, and needs a call at `hub_deadline`.
+    /// The pub/sub hub. It gets the numbers of subscribers from the nodes, and must be called at
+    /// `hub_deadline`.
     hub: Hub,
     hub_deadline: Option<Instant>,
 }
@@ -203,7 +204,7 @@ impl GroupRouter {
             }));
         }
         if let Some((_, first)) = self.ports.first.as_mut().filter(|_| opened.group == GROUP_ONE) {
-            // What stays unanswered is sent again.
+            // Dropping a message is safe, because an unanswered request is sent again.
             let _dropped = first.push(opened);
             return;
         }
@@ -223,7 +224,7 @@ impl GroupRouter {
         }
     }
 
-    /// Gives the batch back if it has to wait.
+    /// Submits a request to its group. Returns the request as the error if it has to wait.
     fn submit(&mut self, id: GroupId, request: Demand, since: Instant) -> Result<(), Demand> {
         match (self.groups.0.all.get(&id), &mut self.ports.first) {
             (Some(group), _) if !self.is_current && self.now.since(since) < group.waits().1 => {

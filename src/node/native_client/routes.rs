@@ -1,4 +1,5 @@
-//! The groups as the front end of a native client sees them. It has one shard, and shows itself as the leader of all.
+//! The routing table for the front end of a native client. The client has one shard, and presents itself as
+//! the leader of all groups.
 
 use quorate_catalog::{Catalog, Class, Router};
 use quorate_core::base::{GROUP_ONE, SharedCounter, level};

@@ -13,7 +13,7 @@ use crate::admin::server::Limits as HttpLimits;
 use crate::admin::{Service, ServiceOptions};
 use crate::event_loop::Core;
 use crate::event_loop::reporting::{MembersReporter, Reporters, Watch};
-use crate::event_loop::shard_reporting::{CatalogReporter, LinksSight, LogReporter};
+use crate::event_loop::shard_reporting::{CatalogReporter, LinksReporter, LogReporter};
 use crossbeam::channel::{Receiver, Sender};
 use quorate_consensus::ProtocolExt;
 use quorate_control::{adapt, healing, network_split};
@@ -38,7 +38,7 @@ use quorate_runtime::tls::Credentials;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Commits that the store may be behind and the node still be ready.
+/// The most committed slots by which the store may lag while the node counts as ready.
 const APPLIED_LAG_MAX: u64 = 1024;
 /// How long a readiness probe waits for its read.
 const PROBE_WAIT: Duration = Duration::from_secs(2);
@@ -49,20 +49,21 @@ pub struct Node {
     pub cores: Vec<Core>,
     pub service: Service,
     pub status: Arc<Status>,
-    /// Reaches shard 0.
+    /// Sends requests to shard 0.
     pub probe: Arc<DataPlaneProbe>,
-    /// Of the snapshot manager of shard 0.
+    /// The counters of shard 0's snapshot manager.
     pub counts: Arc<quorate_replica::snapshots::Counts>,
     /// Gets a value once this node was removed from the cluster.
     pub removed: Receiver<()>,
     safeguards: Option<Safeguards>,
-    /// Healing, the audit trail and the threads for partitions run until these are dropped. An embedded node has none.
+    /// Healing, the audit trail and the threads for network splits run until these are dropped. An embedded
+    /// node has none.
     _healing: Vec<Sender<()>>,
     /// The thread that returns free memory runs until this is dropped. An embedded node leaves the heap to its host program.
     _reclaim: Option<Sender<()>>,
 }
 
-/// Ends the threads. Those of the data plane must have ended before.
+/// Stops the background threads. The data-plane threads must have stopped before.
 impl Drop for Node {
     fn drop(&mut self) {
         self.safeguards.take().into_iter().for_each(Safeguards::stop);
@@ -70,7 +71,7 @@ impl Drop for Node {
     }
 }
 
-/// What all shards are built with.
+/// The state that all shards share while they are built.
 struct Common<'a> {
     directory: &'a Directory,
     threads: &'a Threads,
@@ -106,7 +107,7 @@ pub fn assemble(
         tls,
     };
     let attackers = attack_plan.map(|attack_plan| common.prepare_attacks(&attack_plan)).transpose()?;
-    // Only the last shard's copy says that the logs exist.
+    // Only the last shard's copy of the superblock records that the logs exist.
     let superblock = booted.last().expect("a node has a shard").rest.superblock;
     let (mut cores, mut managers, mut probes, mut peers) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     let (mut keys, mut first) = (Vec::new(), None);
@@ -185,7 +186,8 @@ impl Common<'_> {
         wire_embedded(begun, self.secrets.clone(), booted, around, embedding)
     }
 
-    /// Distributes one shard's agents over its threads. Each sight goes to the thread of the agent that it watches.
+    /// Distributes one shard's agents over its threads. Each reporter goes to the thread of the agent that it
+    /// observes.
     fn cores(&self, shard: u8, mut distribution: Distribution<'_>, mut reporters: Reporters) -> Vec<Core> {
         let config = self.directory.config();
         let (node, number) = (config.node.id.to_string(), shard.to_string());
@@ -206,7 +208,7 @@ impl Common<'_> {
             let (index, status, board) =
                 (self.threads.index(shard, core), self.status.clone(), self.board.clone());
             Core {
-                // The thread inserts those that are running already.
+                // The thread itself inserts the agents that were started early.
                 agents,
                 begun: Vec::new(),
                 neighbours,
@@ -299,7 +301,7 @@ pub(super) fn context(
     }
 }
 
-/// What a shard shows operators, apart from its links and group 1's replica.
+/// Creates a shard's reporters, except those for its link events and for group 1's replica.
 pub(super) fn reporters(wired: &Wired, shard: u8, is_direct: bool) -> Reporters {
     match shard {
         0 => Reporters {
@@ -309,7 +311,7 @@ pub(super) fn reporters(wired: &Wired, shard: u8, is_direct: bool) -> Reporters 
             ..Reporters::default()
         },
         _ => Reporters {
-            shard_links: Some(LinksSight::new(shard)),
+            shard_links: Some(LinksReporter::new(shard)),
             shard_log: Some(LogReporter::new(shard, wired.reporter.log.clone(), is_direct)),
             ..Reporters::default()
         },

@@ -24,17 +24,18 @@ pub(super) struct Distribution<'t> {
     shard: u8,
     agents: Vec<(Role, Box<dyn NodeAgent>)>,
     helpers: Vec<Helper>,
-    /// `None` if the shard has further rings, so that each thread must wake all others.
+    /// The rings between the shard's threads. `None` if the shard has further rings that are not listed, so
+    /// that each thread must wake all others.
     crossings: Option<Vec<CrossThreadRing>>,
     /// Whether the front ends' agents run already.
     has_early_front_ends: bool,
 }
 
-/// What one thread runs.
+/// The agents of one thread.
 pub(super) struct Share {
-    /// Without those that run already.
+    /// Excludes the agents that were started early.
     pub agents: Vec<Box<dyn NodeAgent>>,
-    /// Of all that do work, in their order.
+    /// The names of all agents that do work, including the early ones, in order.
     pub names: Vec<&'static str>,
     pub neighbours: Vec<Arc<dyn Doorbell>>,
 }
@@ -48,11 +49,11 @@ impl<'t> Distribution<'t> {
         Distribution { threads, shard, agents, helpers, crossings, has_early_front_ends }
     }
 
-    /// Call it for each thread in turn.
+    /// Takes the agents of one thread. Call it for each thread in turn.
     pub fn take(&mut self, thread: usize) -> Share {
         let roles = &self.threads.placement.cores[thread];
         let mut share = Share { agents: Vec::new(), names: Vec::new(), neighbours: Vec::new() };
-        // Agents that run already keep their positions, so nothing may come before them.
+        // Agents that were started early keep their indexes, so no helper may be inserted before them.
         if !roles.contains(&Role::Take) {
             self.add_helpers(&mut share, |helper| helper.runs_first && roles.contains(&helper.host));
         }

@@ -1,5 +1,5 @@
-//! What a core does before the node has read its state back: the agents that need none of it run ahead of the others. So a client that
-//! comes early finds an open port and is told that the node is loading (`-LOADING`), which it knows how to wait for.
+//! Runs the agents that need no stored state while the node is still recovering. A client that connects early
+//! then finds an open port and gets `-LOADING`, which Redis clients know to retry.
 
 use crate::event_loop::{Core, start};
 use crossbeam::channel::{Receiver, TryRecvError};
@@ -9,13 +9,13 @@ use quorate_replica::agent::NodeAgent;
 use quorate_replica::error::CoreError;
 use quorate_runtime::io::{Completion, Driver};
 
-/// An agent that runs ahead, and its place on its core.
-pub(crate) type Ahead = (usize, Box<dyn NodeAgent>);
+/// An agent that starts early, with its index on its thread.
+pub(crate) type EarlyAgent = (usize, Box<dyn NodeAgent>);
 
-/// Runs these agents until their core is handed over whole; puts them at their places in it. `None` when the node ends before. Who
-/// hands over or ends the node rings this driver's doorbell.
+/// Runs the early agents until the thread's other agents arrive on `whole`, and returns the merged core.
+/// Returns `None` if the node stops first. In both cases the main thread must ring this driver's doorbell.
 pub(crate) fn run(
-    mut agents: Vec<Ahead>,
+    mut agents: Vec<EarlyAgent>,
     whole: &Receiver<Core>,
     driver: &mut dyn Driver,
 ) -> Result<Option<Core>, CoreError> {
@@ -32,7 +32,7 @@ pub(crate) fn run(
         driver.reap(&mut completions);
         let mut done = completions.len();
         for completion in completions.drain(..) {
-            let of_it = |(slot, _): &&mut Ahead| *slot == usize::from(completion.token.agent);
+            let of_it = |(slot, _): &&mut EarlyAgent| *slot == usize::from(completion.token.agent);
             let (_, agent) = agents.iter_mut().find(of_it).expect("only these have asked for anything");
             place::enter_agent(agent.name());
             agent.complete(completion, driver);
@@ -50,8 +50,9 @@ pub(crate) fn run(
     }
 }
 
-/// What they have begun goes on at the same places: operations under way are named by them.
-fn merge(mut core: Core, mut agents: Vec<Ahead>) -> Core {
+/// Inserts the early agents into the core. They keep their indexes, because their operations in flight are
+/// identified by them.
+fn merge(mut core: Core, mut agents: Vec<EarlyAgent>) -> Core {
     agents.arrange_by_key(|(slot, _)| *slot);
     for (slot, agent) in agents {
         core.agents.insert(slot, agent);

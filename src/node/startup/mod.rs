@@ -34,13 +34,12 @@ use std::time::Duration;
 use threads::Threads;
 use wiring::{Ending, begin};
 
-/// A core whose loop does not turn for this long is stalled.
+/// A thread whose event loop completes no turn for this long is stalled.
 pub(crate) const STALL_AFTER: Duration = Duration::from_secs(5);
 
-/// Where a node that is ready is reached.
+/// The addresses of a node that is ready.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Ready {
-    /// The node's id.
     pub node: NodeId,
     /// The address that clients connect to.
     pub clients: String,
@@ -50,21 +49,22 @@ pub struct Ready {
     pub admin: SocketAddr,
 }
 
-/// Files and sockets of a node that are not its clients', at most.
+/// The file descriptors that are reserved for everything but client connections.
 const OWN_FILES: usize = 512;
 
-/// What each further shard adds: its links, its unauthenticated connections, and the files of its log and snapshots.
+/// The descriptors that each further shard adds: for its links, its unauthenticated connections, and the
+/// files of its log and snapshots.
 const SHARD_FILES: usize = 192;
 
 fn limit_connections(config: &mut Resolved) {
-    // Clients must not take what log, snapshots and links need.
+    // Clients must not use up the descriptors that the log, the snapshots and the links need.
     let own = OWN_FILES + SHARD_FILES * (usize::from(config.cluster.shards) - 1);
     let for_clients =
         startup::tls::files_for_clients(config, process::open_files_max().saturating_sub(own)).max(1);
     config.client.connections_max = config.client.connections_max.min(for_clients);
 }
 
-/// Like [`run`], and SIGHUP reloads settings from `source`.
+/// Runs a node until it stops, and calls `announce` once it is ready. SIGHUP reloads settings from `source`.
 pub fn run(
     mut config: Resolved,
     source: Option<reload::Source>,
@@ -82,7 +82,7 @@ pub fn run(
     let (events, lines) = LogLines::start(format, config.node.id.0)
         .map_err(machine("cannot start the logging thread", MORE_PROCESSES))?;
     let mut next = Next::End;
-    let ended = live(&config, source, attack_plan, &events, (announce, &mut next));
+    let ended = run_until_stopped(&config, source, attack_plan, &events, (announce, &mut next));
     if let Err(why) = &ended
         && let Err(error) = startup::safeguards::record_refusal(&config.node.dir, why)
     {
@@ -103,12 +103,12 @@ pub fn run(
     ended
 }
 
-/// What follows when the node has stopped.
+/// What the process does after the node has stopped.
 enum Next {
     End,
-    /// Its files have been repaired.
+    /// Restart, because the node's files have been repaired.
     Restart,
-    /// It has found damage that a start repairs.
+    /// Restart after a failure, because the node has found damage that recovery repairs.
     Repair,
 }
 
@@ -125,8 +125,8 @@ impl Next {
     }
 }
 
-/// From the first thread to the last.
-fn live(
+/// Starts the node's threads, runs until a signal or a failure, and shuts down.
+fn run_until_stopped(
     config: &Resolved,
     mut source: Option<reload::Source>,
     attack_plan: Option<AttackPlan>,
@@ -154,7 +154,7 @@ fn live(
     let endings: Vec<Ending> = begun.iter().map(|shard| shard.ending.clone()).collect();
     let Some(booted) = threads.booted(&signals)? else {
         events.emit(Event::Stop { why: "a signal, before recovery had finished".into() });
-        // There is no replica that could have anything left to do.
+        // No replica has started, so mark all as drained.
         endings.iter().for_each(|ending| ending.replica.set(1));
         threads.drain(&endings, config.times.drain_within);
         return Ok(());
@@ -207,7 +207,8 @@ fn with_placement(kernel: &str, source: Option<&reload::Source>) -> String {
     choice.map_or(kernel.into(), |choice| format!("{kernel}; {}", choice.explain()))
 }
 
-/// A replica that drains takes no further batch, and transactions across partitions need several.
+/// Lets the cross-partition transactions finish before the drain. They need several batches, and a draining
+/// replica accepts no new batch.
 fn finish_transactions(directory: &groups::Directory, within: Duration) {
     wait::until(within, Duration::from_millis(1), || {
         directory.routes().latest().front_ends.transactions().stop()

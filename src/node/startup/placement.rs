@@ -5,7 +5,7 @@
 use quorate_runtime::config::Resolved;
 use quorate_runtime::config::cores::{Cores, Role};
 
-/// The front ends of a node. Each has its own rings to each shard, and a share of the node's limits.
+/// The most front ends of a node. Each has its own rings to each shard, and a share of the node's limits.
 const FRONT_ENDS_MAX: usize = 128;
 /// Peers are divided among the threads that authenticate, so more would rarely have work.
 const AUTHENTICATORS_MAX: usize = 8;
@@ -53,7 +53,8 @@ impl Placement {
         placement
     }
 
-    /// Whether signatures are checked where frames are opened, which pays if that takes them off the replica's thread.
+    /// Whether the `open` agents verify signatures. That pays off if it takes the work off the replica's
+    /// thread.
     pub(crate) fn verifies_ahead(&self) -> bool {
         self.threads_of(Role::Open).any(|thread| thread != self.core_of(Role::Replica))
     }

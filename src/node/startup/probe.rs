@@ -10,23 +10,25 @@ use quorate_core::crypto::SecretKey;
 use quorate_runtime::io::driver::Doorbell;
 use std::sync::Arc;
 
-/// Hands questions to the replica's core.
+/// Sends requests to the replica agent of one shard.
 pub struct DataPlaneProbe {
     ask: Sender<Question>,
     doorbell: Arc<dyn Doorbell>,
 }
 
 impl DataPlaneProbe {
-    /// The replica takes from the other end of `ask`; `doorbell` wakes its core.
+    /// The replica reads the other end of `ask`, and `doorbell` wakes its thread.
     pub(crate) fn new(ask: Sender<Question>, doorbell: Arc<dyn Doorbell>) -> DataPlaneProbe {
         DataPlaneProbe { ask, doorbell }
     }
     /// Lets the replica sign with another key once the group's members list it.
     pub(crate) fn hold(&self, key: &SecretKey) {
-        // A full channel means that nothing works there; the key is on the disk, and held from the next start on.
+        // If the channel is full, the replica is stalled anyway. The key is on disk, and is loaded at the
+        // next start.
         self.send(Question::Hold(key.signing()));
     }
-    /// A full channel drops the question, which tells the asker.
+    /// Sends a request. If the channel is full, the request is dropped, which the caller notices because its
+    /// reply channel closes.
     pub fn send(&self, question: Question) {
         if self.ask.try_send(question).is_ok() {
             self.doorbell.ring();

@@ -1,5 +1,6 @@
-//! A background thread that returns freed memory to the operating system, for example after keys were deleted or have expired. It also
-//! moves the memory in use onto huge pages.
+//! A background thread that returns freed memory to the operating system, for example after keys were deleted
+//! or have expired. Each attempt to do so is a *pass*. The thread also moves the memory in use onto huge
+//! pages.
 
 use crossbeam::channel::{RecvTimeoutError, Sender, bounded};
 use quorate_runtime::io::huge_pages::Collapser;
@@ -7,7 +8,8 @@ use quorate_runtime::io::{heap, process};
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_secs(1);
-/// Growth of the excess that starts a series of passes. Less is not worth the page faults when the memory is used again.
+/// The growth of the excess (see `Schedule`) that starts a series of passes. Less is not worth the page
+/// faults when the memory is used again.
 const GROWTH_BYTES_MIN: i64 = 16 << 20;
 /// Ticks between the passes of a series.
 const PAUSE_TICKS: u64 = 3;
@@ -44,7 +46,8 @@ struct Schedule {
     lowest: i64,
     passes_left: u32,
     ticks_since_pass: u64,
-    /// It doubles while the memory of each pass is soon used again, as the buffers of a continuous backup are.
+    /// The pause between the passes of a series. It doubles while the released memory is soon used again, as
+    /// happens with the buffers of a continuous backup.
     pause_ticks: u64,
     has_regrown: bool,
     /// The most stored bytes since the last deletion.

@@ -23,7 +23,7 @@ const RELOADABLE: [&str; 10] = [
 
 /// The settings in force, and how to read them again.
 pub struct Source<'a> {
-    /// Those that the node has started with, at first.
+    /// The settings in force. Initially, those with which the node has started.
     pub layers: Layers,
     /// Reads the file, the environment and the flags.
     pub read: &'a (dyn Fn() -> Result<Layers, String> + Sync),
@@ -71,7 +71,8 @@ impl Source<'_> {
         let changed =
             new.all().zip(self.layers.all()).filter(|(new, old)| new.1 != old.1).map(|(new, _)| new.0.key);
         let (taken, left): (Vec<_>, Vec<_>) = changed.partition(|key| RELOADABLE.contains(key));
-        // The mixture is checked too: without a password, the old address may not be safe.
+        // Validate the mixture of old and new settings too. For example, the old address may not be safe
+        // without a password.
         let mut mixed = self.layers.clone();
         for key in &taken {
             mixed.settings.remove(key);

@@ -30,8 +30,8 @@ const PEERS: &str = "peers";
 const ROLLED_BACK: &str = "rolled-back";
 /// How often the files are brought up to date.
 const PERIOD: Duration = Duration::from_millis(250);
-/// The looks at the disk in one period, while writes could use up its reserve within one.
-const LOOKS_NEAR_RESERVE: u32 = 25;
+/// How often the disk is checked in one period, while writes could use up its reserve within a period.
+const CHECKS_NEAR_RESERVE: u32 = 25;
 /// `peers` is a digest followed by one row for each position: incarnation, log position and generation, little endian.
 const ROW_BYTES: usize = 24;
 const ROWS: usize = 64;
@@ -57,7 +57,8 @@ pub fn check_not_rolled_back(data: &Path) -> Result<(), RunError> {
     }
 }
 
-/// Makes the refusal survive restarts, if the node has stopped because of a rollback.
+/// If the node has stopped because of a rollback, writes the file `rolled-back`, so that later starts are
+/// refused too.
 pub fn record_refusal(data: &Path, error: &RunError) -> io::Result<()> {
     let why = match error {
         RunError::Core(CoreError::Failed { why, .. }) if incarnation::is_refusal(why) => why.clone(),
@@ -70,18 +71,19 @@ pub fn record_refusal(data: &Path, error: &RunError) -> io::Result<()> {
     quorate_runtime::fs::sync_directory(data)?;
     writeln!(file, "{why}")?;
     file.sync_all()?;
-    // If the operator accepts the loss, the groups still ignore batches of incarnations below the lost one.
+    // Even if the operator accepts the loss, the groups ignore batches from incarnations below the lost one.
+    // So skip past that incarnation.
     incarnation::lost_start(&why).map_or(Ok(()), |lost| Superblock::skip_past(data, lost))
 }
 
-/// Keeps the disk's reserve for one period. Returns false if the node stops.
+/// Monitors the disk's reserve for one period. Returns false if the node stops.
 fn watch_disk(directory: &Directory, stopped: &Receiver<()>) -> bool {
     let storage = directory.storage();
-    let looks = if storage.disk.is_nearly_short() { LOOKS_NEAR_RESERVE } else { 1 };
+    let looks = if storage.disk.is_nearly_short() { CHECKS_NEAR_RESERVE } else { 1 };
     (0..looks).all(|_| {
         let groups = directory.latest();
         let replicas = groups.all.values().filter(|group| group.is_member);
-        // The next look tries again.
+        // The next check tries again.
         let _ = storage.review_disk(directory.config(), replicas.map(|group| &group.usage));
         stopped.recv_timeout(PERIOD / looks) == Err(RecvTimeoutError::Timeout)
     })
@@ -91,12 +93,13 @@ fn watch_disk(directory: &Directory, stopped: &Receiver<()>) -> bool {
 pub(crate) struct Safeguards {
     stop: Sender<()>,
     thread: JoinHandle<()>,
-    /// Gets a value once this node was removed from the cluster. The node then stops in order.
+    /// Gets a value once this node was removed from the cluster. The node then shuts down gracefully.
     pub removed: Receiver<()>,
 }
 
 impl Safeguards {
-    /// Restores what each shard saw of its peers before this start, and keeps it from now on. Call it before any link is made.
+    /// Restores what each shard recorded about its peers before this start, and starts the thread. Call it
+    /// before any link is made.
     pub fn start(
         directory: &Directory,
         superblock: Superblock,
@@ -143,7 +146,8 @@ impl Safeguards {
     }
 }
 
-/// The same as a task, and the signal of a removal. The simulator keeps `peers` and the superblock itself.
+/// For the simulator: returns the thread's work as a task, and the channel that signals a removal. The
+/// simulator keeps `peers` and the superblock itself.
 pub(super) fn simulated(
     directory: &Directory,
     mut superblock: Superblock,
@@ -236,15 +240,17 @@ impl MembersFile {
         if membership.epoch <= self.epoch {
             return Ok(());
         }
-        // With that file the node would not start again, so its writes leave first.
+        // Once the file records its removal, the node cannot start again. So it hands over its local writes
+        // first.
         if is_removed && self.directory.has_local_writes() && self.directory.unlogged().is_refused.get() == 0
         {
             return Ok(());
         }
         let written = members::stored::write(&config.node.dir, membership);
-        // Otherwise the node runs on, because native clients may know nobody else who can show them the new members.
+        // Without learners the removed node keeps running, because native clients may know no other node that
+        // can show them the new members.
         if is_removed && has_learners {
-            // A full channel has said it already.
+            // If the channel is full, the removal was signalled already.
             let _ = self.removal.try_send(());
         }
         written.map(|()| self.epoch = membership.epoch)
@@ -271,7 +277,8 @@ fn members(peers: &Peers) -> impl Iterator<Item = (usize, &PeerCounters)> {
 fn rows(peers: &Peers) -> Vec<u8> {
     let mut rows = vec![0; ROWS * ROW_BYTES];
     for (at, peer) in members(peers) {
-        // Read first, so that what was seen is never of an earlier generation.
+        // Read the generation first, so that the incarnation and the position are never from an earlier
+        // generation.
         let generation = peer.generation.get();
         let (incarnation, position) = peer.seen();
         rows[at..at + ROW_BYTES]

@@ -1,4 +1,5 @@
-//! Signals: SIGTERM and SIGINT stop a node in order, and SIGHUP reloads settings. Others that operators send to daemons are logged and ignored.
+//! Handles signals. SIGTERM and SIGINT stop a node gracefully, and SIGHUP reloads settings. Other signals
+//! that operators send to daemons are logged and ignored.
 
 use crossbeam::channel::{Receiver, Sender, unbounded};
 use quorate_replica::error::{MORE_PROCESSES, RunError, machine};
@@ -24,7 +25,7 @@ pub(crate) fn signals(
                 return tell.send(signal);
             }
             if let Some(hangups) = hangups.as_ref().filter(|_| signal == SIGHUP) {
-                // A reload that waits will read the newest files.
+                // If a reload is pending already, it will read the newest files.
                 let _ = hangups.try_send(());
                 return Ok(());
             }

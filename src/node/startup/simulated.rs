@@ -30,7 +30,6 @@ pub use snapshots::check_of;
 
 /// Everything of a simulated node but its agents.
 pub struct Services {
-    /// What the node publishes.
     pub status: Arc<Status>,
     /// Reaches all shards and groups.
     pub probe: Arc<dyn Probe>,
@@ -43,7 +42,7 @@ pub struct Services {
 }
 
 impl Services {
-    /// `wire` connects the agents of each shard, and takes them out of its result.
+    /// Starts the tasks. `wire` connects the agents of each shard, and must take them out of its result.
     pub fn start(
         directory: &Directory,
         booted: Vec<BootedShard>,

@@ -1,4 +1,5 @@
-//! The keeper of snapshots as this node has it: where its files lie, how fast it may be, and how it checks what a leader sends.
+//! Configures a node's snapshot managers: their directories, their rate limits, and the check of a snapshot
+//! that a leader sends.
 
 use quorate_core::wire::hop::SnapshotId;
 use quorate_replica::events::EventSink;
@@ -13,7 +14,7 @@ use quorate_store::snapshot::inspect::Inspection;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Largest snapshot that is taken from a leader, in bytes.
+/// The largest snapshot that is accepted from a leader, in bytes.
 const RECEIVED_SNAPSHOT_MAX: u64 = 1 << 40;
 
 /// The limits on snapshot I/O that all shards of the node share.

@@ -1,7 +1,7 @@
-//! The threads of a node's data plane: one a core, and beside them one that reads back what was stored, while the cores already say that
-//! it does.
+//! Starts and stops the threads of a node's data plane. Each of them, called a *core*, runs an event loop.
+//! One further thread recovers the stored state, while the cores already answer clients with `-LOADING`.
 
-use super::early_agents::{self, Ahead};
+use super::early_agents::{self, EarlyAgent};
 use super::placement::Placement;
 use super::recovery::{self, BootedShard, RecordObserver};
 use super::wiring::Ending;
@@ -28,13 +28,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often an orderly end looks whether it is done.
+/// How often a graceful shutdown checks whether it is done.
 pub(crate) const DRAIN_PAUSE: Duration = Duration::from_millis(5);
 /// A log on a full disk may be unable to close.
 const CLOSE_WITHIN: Duration = Duration::from_secs(1);
 /// The locked memory of one thread: its two queues, its buffer ring and its registered write buffers.
 const RING_LOCKED_BYTES: u64 = 96 << 10;
-/// The ring with which the log is read back: no sockets, and nothing that counts as locked memory.
+/// The options of the io_uring that recovery uses. It has no sockets, and nothing that counts as locked
+/// memory.
 const READING: UringOptions = UringOptions {
     submissions: 16,
     completions: 64,
@@ -46,7 +47,7 @@ const READING: UringOptions = UringOptions {
 
 pub(super) const REPAIRED: &str = "its files are repaired, and the node starts again";
 
-/// What a thread tells the main one.
+/// A message from a data-plane thread or the recovery thread to the main thread.
 enum ThreadEvent {
     Known(Origin, Directory),
     Booted(Vec<BootedShard>),
@@ -54,36 +55,37 @@ enum ThreadEvent {
     Ended(Result<(), RunError>),
 }
 
-/// An agent that runs ahead of the others, with the number of its core and its place there.
+/// The location of an agent that starts early: the index of its thread, and its index on that thread.
 pub(crate) type Place = (usize, usize);
 
 /// The threads of the data plane, numbered shard by shard.
 pub struct Threads {
     pub placement: Placement,
     doorbells: Vec<Arc<dyn Doorbell>>,
-    aheads: Vec<Sender<Vec<Ahead>>>,
+    aheads: Vec<Sender<Vec<EarlyAgent>>>,
     cores: Vec<Sender<Core>>,
     thread_events: Receiver<ThreadEvent>,
     handles: Vec<std::thread::JoinHandle<()>>,
     pub(crate) stop: SharedCounter,
-    /// What the kernel offers the data plane.
+    /// A description of the kernel's I/O features, for the log.
     pub(crate) ring: String,
-    /// What is not as the configuration wishes, though the node goes on.
+    /// Warnings about settings that could not be honoured.
     pub remarks: Vec<String>,
 }
 
-/// What a core's thread begins with.
-struct Awake {
+/// The report that a core's thread sends once it has created its driver.
+struct ThreadReady {
     granted: Acceleration,
     index: usize,
     doorbell: Arc<dyn Doorbell>,
     ring: String,
-    /// Whether it runs on the core that it was to run on.
+    /// False if pinning the thread to its CPU has failed.
     is_placed: bool,
 }
 
 impl Threads {
-    /// Starts them. Each core's makes its driver and waits for its agents; the other one begins to read, and shows `observer` the log.
+    /// Starts the threads. Each core creates its driver and waits for its agents. The recovery thread begins
+    /// to read the log, and passes each record to `observer`.
     pub fn start(config: &Resolved, observer: Option<RecordObserver>) -> Result<Threads, RunError> {
         let placement = Placement::of_node(config);
         let (tell, thread_events) = unbounded();
@@ -105,12 +107,12 @@ impl Threads {
             let (config, tell) = (config.clone(), tell.clone());
             move || {
                 if let Err(error) = guarded(|| read_back(&config, observer, &tell)) {
-                    // Nobody listens any more once the node has ended; so below.
+                    // Sending fails only after the node has stopped. The same holds for the sends below.
                     let _ = tell.send(ThreadEvent::Ended(Err(error)));
                 }
             }
         };
-        // Nobody waits for it: it ends when it has read, or with the process.
+        // The recovery thread is never joined. It ends when it has finished, or with the process.
         spawn("reading", reading)?;
         for index in 0..count {
             let (ahead, aheads) = bounded(1);
@@ -120,7 +122,7 @@ impl Threads {
             let pin = pins.clone().flatten().map(|cores| cores[index]);
             let body = move || {
                 let is_placed = pin.is_none_or(affinity::pin);
-                let bell = |driver: &Uring| Awake {
+                let bell = |driver: &Uring| ThreadReady {
                     index,
                     doorbell: driver.doorbell(),
                     ring: describe(driver),
@@ -136,7 +138,7 @@ impl Threads {
             threads.cores.push(hand);
         }
         drop(tell_bell);
-        let mut found: Vec<Awake> = bells.iter().take(count).collect();
+        let mut found: Vec<ThreadReady> = bells.iter().take(count).collect();
         found.arrange_by_key(|awake| awake.index);
         threads.ring = found.first().map(|awake| awake.ring.clone()).unwrap_or_default();
         threads
@@ -153,7 +155,8 @@ impl Threads {
         if threads.doorbells.len() < count { Err(threads.await_error()) } else { Ok(threads) }
     }
 
-    /// Waits until the node knows who it is, and has its directory of groups. `None` when a signal comes before.
+    /// Waits until recovery has found the node's incarnation and its directory of groups. Returns `None` if a
+    /// signal arrives first.
     pub fn known(&self, signals: &Receiver<i32>) -> Result<Option<(Origin, Directory)>, RunError> {
         match self.next_event(signals)? {
             None => Ok(None),
@@ -162,17 +165,17 @@ impl Threads {
         }
     }
 
-    /// Lets these agents run ahead of the others.
+    /// Sends the agents that start early to their threads.
     pub fn run_ahead(&mut self, agents: Vec<(Place, Box<dyn NodeAgent>)>) {
-        let mut by_core: Vec<Vec<Ahead>> = self.cores.iter().map(|_| Vec::new()).collect();
+        let mut by_core: Vec<Vec<EarlyAgent>> = self.cores.iter().map(|_| Vec::new()).collect();
         agents.into_iter().for_each(|((core, slot), agent)| by_core[core].push((slot, agent)));
         for (hand, agents) in self.aheads.drain(..).zip(by_core) {
-            // A thread that is gone has said why.
+            // A thread that has exited has reported its error already.
             let _ = hand.send(agents);
         }
     }
 
-    /// Waits for what each shard has stored. `None` when a signal comes before.
+    /// Waits until all shards are recovered. Returns `None` if a signal arrives first.
     pub fn booted(&self, signals: &Receiver<i32>) -> Result<Option<Vec<BootedShard>>, RunError> {
         match self.next_event(signals)? {
             None => Ok(None),
@@ -181,7 +184,8 @@ impl Threads {
         }
     }
 
-    /// The next word of a thread; an error when it is that one has failed, `None` when a signal comes before.
+    /// Waits for the next event of a thread. Returns an error if a thread has failed, and `None` if a signal
+    /// arrives first.
     fn next_event(&self, signals: &Receiver<i32>) -> Result<Option<ThreadEvent>, RunError> {
         select! {
             recv(signals) -> _ => Ok(None),
@@ -193,7 +197,7 @@ impl Threads {
         }
     }
 
-    /// Gives each core its agents and waits until all have begun.
+    /// Gives each core its agents, and waits until all have started.
     pub fn hand_out(&mut self, cores: Vec<Core>) -> Result<(), RunError> {
         for (hand, core) in self.cores.iter().zip(cores) {
             let _ = hand.send(core);
@@ -209,7 +213,8 @@ impl Threads {
         Ok(())
     }
 
-    /// Until a signal comes, the node is removed, or a core ends. Returns the reason for an orderly end.
+    /// Waits until a signal arrives, the node is removed or repaired, or a core fails. Returns the reason for
+    /// a graceful shutdown.
     pub(crate) fn wait(
         &self,
         signals: &Receiver<i32>,
@@ -230,7 +235,7 @@ impl Threads {
         }
     }
 
-    /// Lets the node finish what it has begun, for so long at most.
+    /// Lets the node finish its pending work, for at most `within`.
     pub fn drain(&self, shards: &[Ending], within: Duration) {
         shards.iter().for_each(|ending| ending.drain.set(1));
         self.wake_until(within, || {
@@ -238,7 +243,7 @@ impl Threads {
         });
     }
 
-    /// Has the logs complete their mirrors, so that the next start can repair their ends too.
+    /// Makes the logs complete their mirrors, so that the next start can also repair the end of each log.
     pub(crate) fn close_logs(&self, logs: &[Arc<Health>]) {
         logs.iter().for_each(|log| log.is_closing.set(1));
         self.wake_until(CLOSE_WITHIN, || logs.iter().all(|log| log.is_closed.get() != 0));
@@ -281,7 +286,8 @@ impl Threads {
         self.doorbell_at(shard, self.placement.core_of(role))
     }
 
-    /// The doorbells of the other threads of the same shard. Other shards are woken only by whoever hands them something.
+    /// The doorbells of the other threads of the same shard. Another shard is woken only by the agent that
+    /// sends it something.
     pub(crate) fn neighbours(&self, shard: u8, core: usize) -> Vec<Arc<dyn Doorbell>> {
         let others = (0..self.placement.cores.len()).filter(|other| *other != core);
         others.map(|other| self.doorbells[self.index(shard, other)].clone()).collect()
@@ -295,7 +301,8 @@ impl Threads {
         })
     }
 
-    /// A thread that cannot start drops its sender of doorbells before it says why.
+    /// Waits for the error of a thread that could not start. Such a thread drops its sender of doorbells
+    /// before it reports the error.
     fn await_error(&self) -> RunError {
         match self.thread_events.iter().find(|event| matches!(event, ThreadEvent::Ended(_))) {
             Some(ThreadEvent::Ended(Err(error))) => error,
@@ -303,7 +310,7 @@ impl Threads {
         }
     }
 
-    /// Why a thread ended, if one has said so.
+    /// Returns the error that a thread has reported, or else a generic one.
     fn first_error(&self) -> RunError {
         let silent = || {
             machine("a data plane thread has ended", "see the log lines above")(
@@ -441,7 +448,8 @@ fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<std::thread
     thread.map_err(machine(format!("cannot start the thread {name}"), MORE_PROCESSES))
 }
 
-/// Reads back what was stored, with a ring of its own. The shards take turns, because each log may hold a newer catalog.
+/// Recovers the stored state, with its own io_uring. The shards are recovered one after another, because each
+/// log may hold a newer catalog.
 fn read_back(
     config: &Resolved,
     observer: Option<RecordObserver>,
@@ -468,17 +476,17 @@ fn read_back(
     Ok(())
 }
 
-/// One core's thread: its driver, the agents that run ahead, and then its loop.
+/// The body of a core's thread. It creates the driver, runs the early agents, and then runs the event loop.
 fn core_thread(
     (options, wanted): (UringOptions, Acceleration),
     tell: &Sender<ThreadEvent>,
-    tell_bell: Sender<Awake>,
-    bell: impl FnOnce(&Uring) -> Awake,
-    aheads: &Receiver<Vec<Ahead>>,
+    tell_bell: Sender<ThreadReady>,
+    bell: impl FnOnce(&Uring) -> ThreadReady,
+    aheads: &Receiver<Vec<EarlyAgent>>,
     whole: &Receiver<Core>,
 ) -> Result<(), RunError> {
     let mut driver = Uring::accelerated(options, wanted)?;
-    // The main thread holds the other ends as long as it needs what is sent.
+    // The main thread keeps the receivers for as long as it needs these messages.
     let _ = tell_bell.send(bell(&driver));
     drop(tell_bell);
     let Ok(agents) = aheads.recv() else { return Ok(()) };

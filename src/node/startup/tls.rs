@@ -21,7 +21,7 @@ const HANDSHAKES_MAX: usize = 4096;
 const DAY_SECONDS: i64 = 86_400;
 const WARN_DAYS: i64 = 14;
 
-/// A process's credentials, which follow their files until this is dropped.
+/// A process's TLS credentials, which are reloaded from their files until this is dropped.
 pub(crate) struct Reloading {
     pub credentials: Credentials,
     handshakes_max: usize,
@@ -29,7 +29,8 @@ pub(crate) struct Reloading {
 }
 
 impl Reloading {
-    /// `None` without TLS. With `calls_peers`, the process's calls to admin endpoints follow the files too.
+    /// Returns `None` without TLS. With `calls_peers`, the process's calls to admin endpoints use the
+    /// reloaded credentials too.
     pub fn start(
         config: &Resolved,
         calls_peers: bool,
@@ -117,7 +118,8 @@ impl Watch {
         self.changed();
     }
 
-    /// Follows the current credentials, which a renewal may have changed too.
+    /// Installs the current credentials, which a renewal may have changed too, and warns if the certificate
+    /// expires soon.
     fn changed(&mut self) {
         if self.calls_peers {
             Access { tls: Some(self.credentials.connector()), ..Access::current() }.install();

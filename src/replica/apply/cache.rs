@@ -1,4 +1,5 @@
-//! The shard's side of the cache: it reads cold values through the driver, and evicts values of its groups in turn.
+//! Per-shard value cache I/O: reads cold values through the driver and evicts from the shard's groups
+//! round-robin.
 
 use super::shared::Shared;
 use super::{ApplyAgent, HostedMachine};
@@ -19,9 +20,9 @@ const READS_MAX: usize = 64;
 /// Buffers of this size are reused.
 const BUFFER_BYTES: usize = 16 << 10;
 const FILES_MAX: usize = 128;
-/// Unused files are closed this often, so that deleted segments give their space back.
+/// How often unused files are closed, so that the space of deleted segments is released.
 const CLOSE_EVERY: Duration = Duration::from_secs(2);
-/// The work of eviction in a turn, in addition to twice the bytes of its entries.
+/// Eviction budget per turn, in addition to twice the bytes of the turn's entries.
 const EVICTED_BYTES_PER_TURN: usize = 128 << 10;
 const GROUPS_PER_TURN: usize = 64;
 
@@ -33,18 +34,18 @@ struct OpenFile {
 
 pub(super) struct Cache {
     files: ValueFiles,
-    /// The agent's place on its thread.
+    /// The agent's index on its thread.
     pub slot: u8,
     open: SortedMap<u32, OpenFile>,
     close_at: Option<Instant>,
-    /// By the value of their tokens.
+    /// Reads in flight, by token value.
     running: SortedMap<u64, (Read, Instant)>,
     latency: Histogram<u64>,
     started: u64,
     buffers: Vec<Buffer>,
     /// The groups that wait for reads.
     waiting: SortedSet<GroupId>,
-    /// Reads may have been asked for since the last were started.
+    /// Whether there may be read requests that have not been started.
     has_requests: bool,
     /// The group that evicts next.
     hand: GroupId,
@@ -78,7 +79,7 @@ impl Cache {
         self.close_at
     }
 
-    /// Returns how many reads have failed to start. Their groups need another turn.
+    /// Starts pending reads. Returns how many failed to start; their groups need another turn.
     #[inline]
     pub fn start_reads(&mut self, driver: &mut dyn Driver) -> usize {
         if self.close_at.is_some_and(|at| at <= driver.now()) {
@@ -219,13 +220,13 @@ pub(super) fn report_memory(storage: &Storage, to: &mut dyn Report) {
 }
 
 impl Shared {
-    /// Whether values go to disk anyway, so that a checkpoint adds little.
+    /// Whether values are being evicted to disk anyway, which makes a checkpoint cheap.
     #[inline]
     pub fn is_evicting(&self) -> bool {
         self.cache.as_ref().is_some_and(|cache| cache.values().is_evicting())
     }
 
-    /// Starts the reads that the group has asked for, and wakes it when one ends.
+    /// Schedules the group's requested reads, and wakes the group when one completes.
     pub fn await_reads(&mut self, group: GroupId) {
         if let Some(cache) = &mut self.cache {
             cache.waiting.insert(group);
@@ -233,7 +234,8 @@ impl Shared {
         }
     }
 
-    /// Whether a part of a snapshot must wait, because its values would fill memory faster than the disk takes them.
+    /// Whether a snapshot chunk must wait because its values would fill memory faster than they can be
+    /// written to disk.
     pub fn waits_for_disk(&mut self, load: &Load) -> bool {
         let waits = matches!(load, Load::Chunk(_))
             && self.cache.as_ref().is_some_and(|it| it.values().is_disk_behind());
@@ -243,7 +245,7 @@ impl Shared {
 }
 
 impl<M: HostedMachine> ApplyAgent<M> {
-    /// Does a turn's share of eviction, and returns whether there was any.
+    /// Does one turn's eviction. Returns 1 if it made progress.
     #[inline]
     pub(super) fn evict(&mut self) -> usize {
         let Some(cache) = self.shared.cache.as_mut().filter(|cache| cache.values().is_cache_full()) else {

@@ -17,7 +17,8 @@ use std::sync::mpsc::{SyncSender, TrySendError};
 
 const EXPORTED_BYTES_PER_TURN: usize = 64 << 10;
 
-/// Whether the value has left. `None` if the reader is gone.
+/// Tries to send `value`, keeping it in `held` if the channel is full. Returns whether it was sent, or `None`
+/// if the receiver is gone.
 fn offer<T>(sender: &SyncSender<T>, held: &mut Option<T>, value: T) -> Option<bool> {
     match sender.try_send(value) {
         Ok(()) => {}
@@ -28,7 +29,7 @@ fn offer<T>(sender: &SyncSender<T>, held: &mut Option<T>, value: T) -> Option<bo
 }
 
 impl<M: HostedMachine> Hosted<M> {
-    /// Call it after `batch` was applied or queried, and before its reply is sent.
+    /// Must be called after `batch` is applied or queried and before its reply is sent.
     #[inline]
     pub(super) fn capture_at_marker(&mut self, batch: &[u8], is_entry: bool) {
         if batch.len() == MARKER_BYTES && batch.ends_with(KEY_SUFFIX) {
@@ -60,7 +61,8 @@ impl<M: HostedMachine> Hosted<M> {
             self.keyspace_mut().set_copy(Some(*order.clone()));
             return self.exporting.push(capture);
         }
-        // The reply must not leave before the export has begun, so a round that closes with this entry is aggregated at once.
+        // The export must begin before the reply is sent, so a round that this entry closes is aggregated
+        // immediately.
         self.applier_mut().finish_work();
         let applier = self.applier();
         let id = SnapshotId {
@@ -74,7 +76,7 @@ impl<M: HostedMachine> Hosted<M> {
         self.exporting.push(capture);
     }
 
-    /// Continues the captures in progress, as fast as their readers take the pieces.
+    /// Advances the captures in progress, as fast as their readers consume the chunks.
     pub(super) fn step_capture(&mut self, shared: &mut super::shared::Shared) -> usize {
         let keyspace = self.store.keyspace_mut();
         let mut done = 0;
@@ -96,7 +98,7 @@ impl<M: HostedMachine> Hosted<M> {
     }
 }
 
-/// Whether it has done anything. `None` once the capture is over.
+/// Advances a capture. Returns whether it made progress, or `None` once it has finished.
 #[inline(never)]
 fn step(keyspace: &mut Keyspace, outlet: &mut Outlet) -> Option<bool> {
     let (is_last, is_sent) = match outlet {

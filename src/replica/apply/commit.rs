@@ -21,7 +21,7 @@ use quorate_store::BatchKind;
 /// The most memory that is reserved for replies in advance.
 const REPLIES_HINT_MAX: usize = 256 << 10;
 
-/// The most reads that one read passes. The front ends keep fewer connections apart.
+/// The most reads that one read may overtake. The front ends track fewer connections than this.
 const OVERTAKEN_MAX: usize = 256;
 
 /// The fields of a [`Decided::Commit`].
@@ -70,7 +70,8 @@ impl<M: HostedMachine> Hosted<M> {
         self.working.is_none()
             && !self.snapshots.blocks_entries()
             && !self.comparing.blocks_entries()
-            // Beyond its own level this build would diverge, so the node stops (`failure`).
+            // This build would diverge above its newest feature level, so the node stops instead (see
+            // `failure`).
             && self.applier().level() <= level::NEWEST
     }
 
@@ -166,7 +167,7 @@ impl<M: HostedMachine> Hosted<M> {
         }
     }
 
-    /// The applied entry and its work are complete. `before` is the log time before it.
+    /// Called when an entry and its deferred work are complete. `before` is the log time before the entry.
     #[inline]
     pub(super) fn end_entry(&mut self, shared: &mut Shared, before: Stamp) {
         self.forward_events(shared);
@@ -175,7 +176,8 @@ impl<M: HostedMachine> Hosted<M> {
         }
     }
 
-    /// Applies an entry, unless a restored snapshot already covers it. Returns one that must wait for a damaged value.
+    /// Applies an entry, unless a restored snapshot already covers it. Returns the entry if it must wait for
+    /// a damaged value to be repaired.
     fn commit(
         &mut self,
         shared: &mut Shared,
@@ -281,7 +283,7 @@ impl<M: HostedMachine> Hosted<M> {
         self.replies.replied(entry.origin, entry.sequence, batch, replies.bytes.into());
     }
 
-    /// `None` if the batch has met a damaged value, or the state is known to be wrong.
+    /// Runs a read batch. Returns `None` if it hit a damaged value or the replica is fenced.
     fn query(&mut self, shared: &mut Shared, batch: &[u8]) -> Option<Replies> {
         let mut replies = Replies::default();
         let has_run = self.attempt_read(batch, &mut replies);
@@ -387,7 +389,7 @@ impl<M: HostedMachine> Hosted<M> {
         })
     }
 
-    /// Answers the reads of other connections whose values are in memory. Returns their number.
+    /// Answers other connections' reads whose values are in memory. Returns how many.
     fn overtake_cold_reads(&mut self, shared: &mut Shared) -> usize {
         let before = self.waiting.len();
         let mut at = 1;

@@ -8,7 +8,7 @@ use quorate_core::base::{GroupId, Instant, Origin, level, lock};
 use quorate_core::wire::compaction::Marker;
 use std::path::Path;
 
-/// Each purge of a long pass asks for so many more in the next period. So few are sent in vain after a short one.
+/// Each purge in a long pass requests this many more for the next period, so a short pass wastes few.
 const PURGES_GROWTH: u64 = 4;
 
 fn below_level(data: &Path, group: GroupId) -> Kept {
@@ -20,7 +20,8 @@ fn below_level(data: &Path, group: GroupId) -> Kept {
 }
 
 impl<M: HostedMachine> Hosted<M> {
-    /// A marker has been applied. Only this node's own count, because the others do not show that it has caught up.
+    /// Handles an applied marker. Only this node's markers count, because other nodes' markers do not prove
+    /// that it has caught up.
     #[cold]
     pub(super) fn note_marker(&mut self, shared: &Shared, marker: Marker, (origin, sequence): (Origin, u64)) {
         if marker == Marker::Snapshot

@@ -1,9 +1,12 @@
-//! The store's part in comparing and repairing replicas (`snapshots::compare`): it finds the slots at which all of them compute a digest.
+//! The store's part in comparing and repairing replicas (`snapshots::compare`): picks the slots at which all
+//! replicas compute a digest.
 //!
-//! Under load that is the first slot of each `store.compare_interval` of log time, or the checkpoint after it if the protocol requests
-//! digests anyway. An idle group has its last slot (`idle`). A repair names its own rendezvous.
+//! Under load, this is the first slot of each `store.compare_interval` of log time, or the next checkpoint if
+//! the protocol requests digests anyway. An idle group uses its last slot (`idle`). A repair chooses its own
+//! rendezvous.
 //!
-//! Each digest comes with a fingerprint of the entries of the current interval and the one before, by which logs are compared.
+//! Each digest comes with a fingerprint of the entries in the current and previous intervals, which is used
+//! to compare logs.
 
 use super::HostedMachine;
 use super::hosted::Hosted;
@@ -14,16 +17,17 @@ use quorate_core::wire::Entry;
 use quorate_core::wire::compare::{Command, LogFingerprint, Report, StateHolders};
 use std::time::Duration;
 
-/// The digest of a comparison is spread over this time, or over half the interval. That of a rendezvous gets less.
+/// A comparison digest is spread over this time, at most half the interval. A rendezvous digest gets less
+/// time.
 const DIGEST_WITHIN: Duration = Duration::from_secs(5);
 const RENDEZVOUS_DIGEST_WITHIN: Duration = Duration::from_secs(1);
-/// The intervals in which the whole state is hashed again.
+/// The number of intervals over which the whole state is rehashed.
 const REHASH_SHARES: usize = 64;
 const NEVER: Stamp = Stamp(u64::MAX);
 
-/// What is done at a rendezvous besides the digest.
+/// What to do at a rendezvous besides computing the digest.
 #[derive(Clone, Copy, Default)]
-struct Duties {
+struct RendezvousActions {
     exports: bool,
     pauses: bool,
 }
@@ -32,19 +36,19 @@ pub(super) struct Comparing {
     /// Invariant: the earliest of `interval_end` and the times of `rendezvous`.
     pub next: Stamp,
     interval_end: Stamp,
-    /// At most one for each replica that is being repaired; `None` stands for this one.
-    rendezvous: Vec<(Option<NodeId>, Stamp, Duties)>,
-    /// The applied slot is a rendezvous, whose digest or export must wait for the one in progress.
-    reached: Option<Duties>,
-    /// The state waits for its repair.
+    /// At most one per replica under repair. `None` means this replica.
+    rendezvous: Vec<(Option<NodeId>, Stamp, RendezvousActions)>,
+    /// Set if the applied slot is a rendezvous whose digest or export must wait for the one in progress.
+    reached: Option<RendezvousActions>,
+    /// Whether applying is paused for a repair.
     pub is_paused: bool,
-    /// The next digest that the protocol requests is compared.
+    /// Whether to compare the next digest that the protocol requests.
     pub awaits_checkpoint: bool,
-    /// The entries of the previous interval, and of the current one.
+    /// Fingerprints of the previous and current intervals.
     log: [LogFingerprint; 2],
-    /// Both together, as of the digest in progress.
+    /// The combined fingerprint at the slot of the digest in progress.
     digested_log: LogFingerprint,
-    /// When the next share of the state is hashed again, and which.
+    /// When to rehash the next share of the state, and which share.
     rehash_at: Instant,
     rehash_share: usize,
 }
@@ -81,7 +85,7 @@ impl Comparing {
         let mix = |hash: u64, word: u64| (hash ^ word).wrapping_mul(0x9E37_79B9_7F4A_7C15).rotate_left(29);
         self.log[1].sum = self.log[1].sum.wrapping_add(words.into_iter().fold(0, mix));
     }
-    /// A digest begins at the applied slot.
+    /// Records the fingerprint for a digest that begins at the applied slot.
     pub fn fix_fingerprint(&mut self) {
         let [previous, current] = self.log;
         self.digested_log = LogFingerprint { sum: previous.sum.wrapping_add(current.sum), ..previous };
@@ -96,16 +100,16 @@ impl Comparing {
     fn update_next(&mut self) {
         self.next = self.rendezvous.iter().map(|(_, at, _)| *at).fold(self.interval_end, Stamp::min);
     }
-    fn arm(&mut self, peer: Option<NodeId>, rendezvous: Option<(Stamp, Duties)>) {
+    fn arm(&mut self, peer: Option<NodeId>, rendezvous: Option<(Stamp, RendezvousActions)>) {
         self.rendezvous.retain(|(other, ..)| *other != peer);
         self.rendezvous.extend(rendezvous.map(|(at, duties)| (peer, at, duties)));
         self.update_next();
     }
-    /// The applied slot is every rendezvous up to this log time.
+    /// Marks every rendezvous up to this log time as reached at the applied slot.
     fn reach(&mut self, until: Stamp) {
         for (.., duties) in self.rendezvous.extract_if(.., |(_, at, _)| *at <= until) {
             let reached = self.reached.get_or_insert_default();
-            *reached = Duties {
+            *reached = RendezvousActions {
                 exports: reached.exports || duties.exports,
                 pauses: reached.pauses || duties.pauses,
             };
@@ -115,7 +119,8 @@ impl Comparing {
 }
 
 impl<M: HostedMachine> Hosted<M> {
-    /// The entry that was just applied has reached `Comparing::next`. `before` is the log time before it.
+    /// Called when the entry just applied has reached `Comparing::next`. `before` is the log time before that
+    /// entry.
     #[cold]
     pub(super) fn log_time_passed(&mut self, shared: &Shared, before: Stamp) {
         let now = self.applier().timestamp();
@@ -136,7 +141,8 @@ impl<M: HostedMachine> Hosted<M> {
         }
     }
 
-    /// Digests reuse the hashes of unwritten data, which would hide corrupt memory. This sets no timer, so an unused group stays asleep.
+    /// Rehashes part of the state, because digests reuse the hashes of unmodified data and would miss memory
+    /// corruption. Sets no timer, so an unused group stays asleep.
     pub(super) fn rehash_if_due(&mut self, shared: &Shared) {
         if shared.now < self.comparing.rehash_at || shared.compare_interval.is_zero() {
             return;
@@ -156,7 +162,7 @@ impl<M: HostedMachine> Hosted<M> {
             Command::Export => self.snapshots.request_export(),
             Command::Repair(lead) => {
                 let at = Stamp(now.0.saturating_add(lead.as_millis() as u64));
-                self.comparing.arm(None, Some((at, Duties { exports: true, pauses: true })));
+                self.comparing.arm(None, Some((at, RendezvousActions { exports: true, pauses: true })));
                 shared.report(self.id, Report::Armed { at, holders: self.holders() });
             }
             Command::Resume => {
@@ -164,11 +170,11 @@ impl<M: HostedMachine> Hosted<M> {
                 self.comparing.reached.iter_mut().for_each(|duties| duties.pauses = false);
                 self.set_paused(shared, false);
             }
-            // Having passed the rendezvous, this replica cannot help. The next attempt is further ahead.
+            // A replica that has passed the rendezvous cannot help. The next attempt will pick a later one.
             Command::Assist { peer, at, is_source } => {
                 let is_member =
                     self.holders().is_none_or(|all| all.voters.contains(peer) || all.learners.contains(peer));
-                let rendezvous = (at, Duties { exports: is_source, pauses: false });
+                let rendezvous = (at, RendezvousActions { exports: is_source, pauses: false });
                 self.comparing.arm(Some(peer), (is_member && now < at).then_some(rendezvous));
             }
         }
@@ -184,7 +190,7 @@ impl<M: HostedMachine> Hosted<M> {
         if self.rendezvous_deadline().is_some_and(|at| at <= shared.now) {
             self.comparing.reach(NEVER);
         }
-        let Some(Duties { exports, pauses }) = self.comparing.reached else { return 0 };
+        let Some(RendezvousActions { exports, pauses }) = self.comparing.reached else { return 0 };
         if self.applier().digesting().is_some() || (exports && !self.snapshots.is_idle()) {
             return 0;
         }
@@ -200,17 +206,17 @@ impl<M: HostedMachine> Hosted<M> {
         1
     }
 
-    /// A snapshot has replaced the state. A repaired one is compared at once.
+    /// Called after a snapshot replaces the state. A repaired state is compared immediately.
     pub(super) fn restart_comparing(&mut self, shared: &mut Shared, is_repair: bool) {
         let now = self.applier().timestamp();
         self.set_paused(shared, false);
         self.comparing.rendezvous.retain(|(_, at, _)| now < *at);
-        self.comparing.reached = is_repair.then(Duties::default);
+        self.comparing.reached = is_repair.then(RendezvousActions::default);
         self.comparing.begin_interval(now, shared.compare_interval);
         self.restart_fingerprint();
     }
 
-    /// The state has come from a snapshot, so the entries before it are unknown.
+    /// Resets the fingerprint after loading a snapshot, whose earlier entries are unknown.
     pub(super) fn restart_fingerprint(&mut self) {
         self.comparing.log = [LogFingerprint { after: self.applier().applied(), sum: 0 }; 2];
     }

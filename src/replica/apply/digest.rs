@@ -12,15 +12,16 @@ const HASHED_BYTES_PER_TURN: usize = 16 << 10;
 
 /// The digests that the protocol has requested.
 pub(super) struct Digests {
-    /// A request that has not begun: its slot, and whether that state needs a snapshot too.
+    /// A pending request: its slot, and whether that state also needs a snapshot.
     pub requested: Option<(Slot, bool)>,
     /// The pace of the digest in progress, unless the group is idle.
     pace: Option<Pace>,
-    /// The protocol waits for the digest in progress.
+    /// Whether the protocol is waiting for the digest in progress.
     is_checkpoint: bool,
-    /// It is compared at once.
+    /// Whether the digest in progress is compared as soon as it is done.
     is_due: bool,
-    /// The newest digest was not compared. If the group stays idle at that checkpoint, it needs another.
+    /// Whether the newest digest was not compared. If the group stays idle at that checkpoint, it needs
+    /// another.
     pub is_uncompared: bool,
     /// The slot of the previous request, or of the last restored snapshot.
     previous: Slot,
@@ -41,7 +42,7 @@ impl Digests {
     pub fn deadline(&self, now: Instant) -> Option<Instant> {
         self.pace.map(|pace| pace.next(now))
     }
-    /// A restored snapshot has replaced the state and abandoned the digest in progress.
+    /// Called after a restored snapshot replaces the state, which abandons the digest in progress.
     pub fn restart(&mut self, applied: Slot) {
         *self = Digests { requested: self.requested, ..Digests::after(applied) };
     }
@@ -92,7 +93,7 @@ impl<M: HostedMachine> Hosted<M> {
         self.comparing.fix_fingerprint();
     }
 
-    /// Begins a digest that the other replicas compute too. None is in progress.
+    /// Begins a digest that the other replicas also compute. Requires that no digest is in progress.
     pub(super) fn begin_due_digest(&mut self, now: Instant, within: Duration) {
         self.begin_digest();
         let nodes = self.applier().machine().digest_remaining();

@@ -1,7 +1,8 @@
-//! The store's part in switching protocols (`replica::agent::switching`): it publishes the seal, and begins the next era from it.
+//! The store's part in a protocol switch (`replica::agent::switching`): publishes the stop slot and begins
+//! the next era from it.
 //!
-//! The replica asks for both steps as for a checkpoint. A request at the slot of the seal means a snapshot of the sealed state. A request
-//! at the base of the next era moves the state there first.
+//! The replica requests both steps as checkpoints. A request at the stop slot asks for a snapshot of the
+//! stopped state. A request at the base of the next era first moves the state to that era.
 
 use super::HostedMachine;
 use super::hosted::Hosted;
@@ -23,18 +24,18 @@ pub(super) struct Eras {
     published: EraState,
     me: NodeId,
     losses: Losses,
-    /// The group in each era that the state has yet to reach. There are at most two.
+    /// The group's definition in each era that the state has not reached yet. At most two.
     later: Vec<Arc<Group>>,
-    /// Whether other replicas confirm replies in the era of the state.
+    /// Whether other replicas confirm replies in the state's era.
     is_verified: bool,
-    /// Whether the core of that era gets to the seal again after a restart without a snapshot of it.
+    /// Whether that era's core can reach the stop slot again after a restart without a snapshot of it.
     logs_decisions: bool,
-    /// That of the era of the state.
+    /// The fault model of the state's era.
     fault_model: FaultModel,
 }
 
 impl Eras {
-    /// `group` is in the era of the state.
+    /// `group` must be in the state's era.
     pub fn new(group: &Group, me: NodeId, losses: Losses) -> Eras {
         let (handover, is_verified) = (group.handover.clone(), group.verifies());
         let logs_decisions = group.class.protocol.capabilities().logs_decisions();
@@ -52,7 +53,7 @@ impl Eras {
 }
 
 impl<M: HostedMachine> Hosted<M> {
-    /// Takes the eras that the catalog names. Returns whether the state has yet to reach one.
+    /// Records the eras listed in the catalog. Returns whether the state has yet to reach any of them.
     pub(super) fn learn_eras(&mut self, group: &Arc<Group>) -> bool {
         let number = self.applier().era().number;
         let Some(eras) = &mut self.eras else { return false };
@@ -70,13 +71,14 @@ impl<M: HostedMachine> Hosted<M> {
         }
     }
 
-    /// Whether writes wait for this store's snapshot and digest, which are then not paced.
+    /// Whether writes are waiting for this store's snapshot and digest. If so, these are not paced.
     pub(super) fn is_switching(&self) -> bool {
         let EraState { number, base, stop_slot } = self.applier().era();
         stop_slot.is_some() || (0 < number && base == self.applier().applied())
     }
 
-    /// A front end may wait for confirmations because of the other protocol of a switch. In an era without any, this node's reply is enough.
+    /// During a switch, a front end may wait for confirmations that only the other protocol needs. In an era
+    /// without confirmations, this returns a voter set of this node alone.
     #[inline]
     pub(super) fn sole_voter(&self) -> Option<VoterSet> {
         let eras = self.eras.as_ref().filter(|eras| !eras.is_verified)?;
@@ -84,7 +86,8 @@ impl<M: HostedMachine> Hosted<M> {
         has_switch.then(|| VoterSet { epoch: 0, nodes: [eras.me].into_iter().collect(), faulty: 0 })
     }
 
-    /// Takes a request for a checkpoint while the state is sealed at `stop_slot`. Returns false if the request has to wait.
+    /// Handles a checkpoint request while the state is stopped at `stop_slot`. Returns false if the request
+    /// has to wait.
     pub(super) fn prepare_stopped(
         &mut self,
         shared: &mut Shared,
@@ -99,7 +102,7 @@ impl<M: HostedMachine> Hosted<M> {
             && with_snapshot
             && self.eras.as_ref().is_some_and(|eras| !eras.logs_decisions)
         {
-            // The request is served as a checkpoint's only if its snapshot can begin at that very slot.
+            // The checkpoint path can serve the request only if the snapshot can begin at exactly that slot.
             if stop_slot < self.applier().applied() || !self.snapshots.is_idle() {
                 self.snapshots.force();
             }
@@ -113,7 +116,7 @@ impl<M: HostedMachine> Hosted<M> {
             return false;
         }
         let (base, term) = next.era_start(stop_slot);
-        // The restore of an older release could not read it.
+        // An older release could not restore a backup with this entry.
         if let Some(budget) =
             shared.backup_budget.as_ref().filter(|_| level::ATOMICITY <= self.applier().level())
             && let Some(eras) = &self.eras
@@ -132,7 +135,7 @@ impl<M: HostedMachine> Hosted<M> {
         true
     }
 
-    /// Takes the settings of the state's era, if it has just reached one.
+    /// Adopts the settings of the state's era, if it has just entered one.
     pub(super) fn follow_era(&mut self, shared: &mut Shared) {
         let number = self.applier().era().number;
         let Some(eras) = &mut self.eras else { return };

@@ -49,7 +49,7 @@ impl Forwarder {
         }
     }
 
-    /// The group, if its events count. Those of a log that is being replayed are long past.
+    /// Returns the group if its events should be forwarded. Events from log replay are stale.
     fn live(&self, id: GroupId) -> Option<&Group> {
         self.groups
             .all
@@ -75,7 +75,8 @@ impl<M: HostedMachine> Hosted<M> {
         self.keyspace_mut().events().clear();
     }
 
-    /// The front ends miss events: a snapshot has replaced their entries, or the replica is fenced.
+    /// Tells the front ends that they missed events, because a snapshot replaced the entries or the replica
+    /// is fenced.
     pub(super) fn report_skipped_events(&self, shared: &mut Shared) {
         shared.forwarder.refresh();
         if shared.forwarder.live(self.id).is_some() {

@@ -1,9 +1,11 @@
 //! Keeps linearizable reads from returning a key or field after its deadline.
 //!
-//! Keys expire by the log's time, which stands still between entries. A read must not judge by this node's clock instead, because the key
-//! would come back under a leader whose clock is behind. So a read that meets a deadline between the two times waits, and the replica
-//! submits a padding marker. The read runs once the log's time has passed its deadlines, or else after that marker: the leader has stamped
-//! it later than the read arrived, so the group's clock has not reached them.
+//! Keys expire by log time, which does not advance between entries. A read must not use this node's clock
+//! instead, because the key would reappear under a leader whose clock is behind. So a read that finds a
+//! deadline between log time and the local clock waits while the replica submits a padding marker. The read
+//! runs once log time passes its deadlines, or else after that marker. In the latter case the leader
+//! timestamped the marker after the read arrived, which shows that the group's clock had not reached the
+//! deadlines.
 
 use super::HostedMachine;
 use super::hosted::Hosted;
@@ -25,7 +27,7 @@ pub(super) struct Read {
     pub id: u64,
     pub body: Bytes,
     arrived: Instant,
-    /// The wall clock at its arrival, or zero if it need not wait for a deadline.
+    /// The wall clock when the read arrived, or zero if it need not wait for a deadline.
     clock: Stamp,
 }
 
@@ -46,15 +48,15 @@ pub(super) struct Markers {
 }
 
 impl Markers {
-    /// When a waiting read asks again or gives up.
+    /// When a waiting read retries or gives up.
     pub fn deadline(&self, now: Instant) -> Option<Instant> {
         self.requested.map(|at| at.after(RETRY_AFTER)).filter(|at| now < *at)
     }
 }
 
 impl<M: HostedMachine> Hosted<M> {
-    /// Whether the log's time is recent enough for a read whose slot is applied. Once it is, it stays so: a later write is concurrent
-    /// with the read.
+    /// Whether log time is recent enough for a read whose slot is applied. Once true, this stays true,
+    /// because any later write is concurrent with the read.
     #[inline]
     pub(super) fn is_log_time_recent(&mut self, read: &mut Read) -> bool {
         let is_recent = read.arrived <= self.markers.applied
@@ -66,7 +68,8 @@ impl<M: HostedMachine> Hosted<M> {
         is_recent
     }
 
-    /// Requests a marker for the oldest read, unless one is on its way. Returns false if the read has waited too long.
+    /// Requests a marker for the oldest read, unless one is in flight. Returns false if the read has timed
+    /// out.
     #[cold]
     pub(super) fn await_marker(&mut self, shared: &mut Shared, read: &Read) -> bool {
         let since_request =

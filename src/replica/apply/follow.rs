@@ -2,7 +2,7 @@
 
 use super::era::Eras;
 use super::hosted::{Hosted, RECLAIMED_PER_TURN};
-use super::indexes::survey;
+use super::indexes::remove_unhosted_files;
 use super::intake::refusal;
 use super::replies::{GroupReplies, Losses};
 use super::schedule::Schedule;
@@ -26,7 +26,7 @@ const GROUPS_PER_TURN: usize = 16;
 pub(super) struct Follower {
     seen: u64,
     pub groups: Arc<Groups>,
-    /// New groups. One that gets input starts at once.
+    /// New groups that have not started yet. One that receives input starts immediately.
     unstarted: Vec<GroupId>,
     losses: Losses,
     /// The sum of `losses` when the groups were last woken to resend, or `None` if no group sends digests.
@@ -85,7 +85,7 @@ impl<M: HostedMachine> ApplyAgent<M> {
 
     fn load_saved_indexes(&mut self) {
         let Some(files) = &self.shared.index_files else { return };
-        for id in Vec::from_iter(survey(files, |id| self.groups.contains_key(&id))) {
+        for id in Vec::from_iter(remove_unhosted_files(files, |id| self.groups.contains_key(&id))) {
             if let Some(group) = self.groups.get_mut(&id) {
                 group.load_indexes(&self.shared);
             }
@@ -114,7 +114,7 @@ impl<M: HostedMachine> ApplyAgent<M> {
         self.host(hosted);
     }
 
-    /// Does this turn's share of starting and freeing groups, and returns how much that was.
+    /// Starts and frees a bounded number of groups. Returns the amount of work done.
     pub(super) fn follow(&mut self) -> usize {
         let mut done = usize::from(self.read_directory()) + self.free_dropped();
         for _ in 0..GROUPS_PER_TURN {
@@ -134,7 +134,8 @@ impl<M: HostedMachine> ApplyAgent<M> {
         done
     }
 
-    /// Starts the group if it belongs here and does not run yet. The replica may have seen it in the directory before this agent has.
+    /// Starts the group if it belongs here and is not running yet. The replica may see it in the directory
+    /// before this agent does.
     pub(super) fn start_if_new(&mut self, id: GroupId) {
         if self.groups.contains_key(&id) {
             return;
@@ -178,7 +179,7 @@ impl<M: HostedMachine> ApplyAgent<M> {
         follower.unstarted = unstarted;
         follower.losses_seen = resends.then(|| follower.losses_seen.unwrap_or(0));
         self.shared.sole = is_sole.then_some(GROUP_ONE);
-        // While it was the only group it had no timer.
+        // Group 1 had no timer while it was the only group.
         self.wake(GROUP_ONE);
     }
 

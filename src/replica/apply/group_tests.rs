@@ -111,7 +111,7 @@ impl Shard {
         let (group, slot, body) = (GroupId(group), Slot(slot), command("GET n").into());
         self.decided.push(Decided::Read { group, id, slot, allows_stale: false, body }).unwrap();
     }
-    /// Turns until nothing is left to do now. Each answer is its group and a short text.
+    /// Runs turns until there is nothing left to do now. Returns each answer as its group and a short text.
     fn settle(&mut self) -> Vec<(u32, String)> {
         let mut answers = Vec::new();
         loop {
@@ -131,7 +131,7 @@ impl Shard {
             }
         }
     }
-    /// Follows the agent's deadlines until it has none.
+    /// Advances through the agent's deadlines until it has none.
     fn rest(&mut self) {
         self.settle();
         while let Some(at) = self.agent.next_turn() {

@@ -31,22 +31,24 @@ pub(super) struct Hosted<M: HostedMachine> {
     pub id: GroupId,
     pub store: Store<M>,
     pub status: StoreStatus,
-    /// Not 0 while the state is known to be wrong. Entries are still applied, but no reply or event leaves.
+    /// Nonzero while the state is known to be wrong. Entries are still applied, but no reply or event is
+    /// sent.
     pub fence: SharedCounter,
     /// See `Group::applied_quota`.
     pub applied_quota: SharedCounter,
     pub usage: Usage,
     pub is_eventual: bool,
-    /// With the number of their compaction.
+    /// What still blocks a compaction, with that compaction's number.
     pub remains: Option<Box<(u64, quorate_store::CompactionBlockers)>>,
     pub place: Place,
     pub backlog: Backlog,
     /// A committed entry that does not follow the last applied one. A restored snapshot will fill the gap.
     pub held: Option<Committed>,
-    /// Set while the machine does the work that its last entry has left: the log time before that entry.
+    /// Set while the machine runs work deferred by its last entry. Holds the log time before that entry.
     pub working: Option<Stamp>,
-    /// Reads that wait for their slot or the log's time, and all behind them. They are answered in order, so that a read never sees an older
-    /// state than an earlier read of its connection. Only searches and reads of cold values can be overtaken.
+    /// Reads that wait for their slot or for log time, and all reads behind them. They are answered in order,
+    /// so a read never sees an older state than an earlier read on its connection. Only searches and reads of
+    /// cold values can be overtaken.
     pub waiting: VecDeque<Read>,
     pub markers: Markers,
     pub snapshots: Snapshots,
@@ -60,11 +62,11 @@ pub(super) struct Hosted<M: HostedMachine> {
     pub searching: super::search::Searching,
     pub indexing: Option<Box<super::indexes::Indexing>>,
     pub prefetches: super::prefetch::Prefetches,
-    /// While an entry waits: the applied slot, and since when it has not changed.
+    /// While an entry is waiting: the applied slot and when it last changed.
     pub stalled: Option<(Slot, Instant)>,
     /// The ring to the snapshot manager or to other nodes was full in the group's last turn.
     pub is_blocked: bool,
-    /// The group was dropped, and its machine has been told to free its state.
+    /// Whether the group was dropped and its machine has started freeing its state.
     pub is_disposed: bool,
     pub last_change: Instant,
     /// Like `last_change`, but reads do not count.
@@ -134,7 +136,7 @@ impl<M: HostedMachine> Hosted<M> {
         if done == 0 {
             done = self.step_idle(shared);
         }
-        done + self.step_indexes(shared, 0 < done) + self.tend_indexes(shared)
+        done + self.step_indexes(shared, 0 < done) + self.poll_index_jobs(shared)
     }
 
     /// Does one step each of comparing, saving, hashing, exporting and freeing the state.

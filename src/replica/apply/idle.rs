@@ -1,4 +1,5 @@
-//! What a group does once after its input has stopped: it publishes a digest, and later frees its buffers and shortens its log.
+//! One-time jobs after a group's input stops: it publishes a digest, and later frees its buffers and
+//! truncates its log.
 
 use super::HostedMachine;
 use super::hosted::Hosted;
@@ -29,7 +30,7 @@ impl Spacing {
 }
 
 pub(super) struct Idle {
-    /// Nothing has come since the buffers were freed.
+    /// Whether there has been no input since the buffers were freed.
     pub is_tidy: bool,
     /// When the group may begin its next idle job.
     reserved: Option<Instant>,

@@ -9,7 +9,7 @@ use quorate_core::base::{GroupId, Instant, Slot, SortedSet};
 use quorate_store::{IndexHold, IndexId, SavedIndex};
 use std::time::Duration;
 
-/// How often a group looks at its job. Each change of a graph begins with a snapshot, so small ones wait longer.
+/// How often a group polls its job. Each graph update begins with a snapshot, so small updates wait longer.
 const POLL_PAUSE: Duration = Duration::from_millis(4);
 const SMALL_WORK_PAUSE: Duration = Duration::from_millis(40);
 const STEPS_PER_WORKER: usize = 32;
@@ -17,48 +17,51 @@ const STEPS_PER_WORKER: usize = 32;
 const IDLE_BEFORE_SAVING: Duration = Duration::from_secs(1);
 const SAVE_CHECK_PAUSE: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
-/// A state that stops short of its saved indexes for this long is not going to reach them.
+/// If replay stalls for this long before reaching the saved indexes, it is assumed never to reach them.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Stands for the number of a compaction when the group is dropped.
+/// Used in place of a compaction number when the group is dropped.
 const DROPPED: u64 = u64::MAX;
 
 enum Done {
     Graph,
     Loaded(Vec<Result<SavedIndex, String>>),
     Saved(IndexId, Result<(), String>),
-    /// With the number of the compaction that it was for.
+    /// Carries the number of the compaction that requested the removal.
     Removed(Option<u64>, Result<(), String>),
 }
 
-/// It exists once a group has had an index.
+/// A group's index jobs. Created when the group first has an index.
 #[derive(Default)]
 pub(super) struct Indexing {
     running: Vec<Receiver<Done>>,
     /// The indexes are held until the state has reached this slot.
     held_until: Option<Slot>,
-    /// The slot of the snapshot that the group has started from.
+    /// The slot of the snapshot that the group started from.
     first_slot: Slot,
     has_files: bool,
-    /// That of the keyspace when its unused files were last removed.
+    /// The keyspace's index generation when unused files were last removed.
     generation: u64,
-    /// The compaction that has asked for all files to be removed, and the last one for which they were.
+    /// The last compaction that requested removal of all files, and the last one for which that completed.
     erase: u64,
     erased: u64,
-    /// Why the last removal has failed.
+    /// Why the last removal failed.
     failure: Option<String>,
-    /// A checkpoint has begun since it last found nothing to save.
+    /// Whether a checkpoint has begun since the last check that found nothing to save.
     pub has_new_snapshot: bool,
-    /// Something has changed since it last found nothing to save while idle.
+    /// Whether anything has changed since the last idle check that found nothing to save.
     may_be_unsaved: bool,
     poll_at: Instant,
     check_at: Instant,
     files_at: Instant,
-    /// When it has to look for an index to save even if nothing happens.
+    /// When to check for an index to save even if nothing happens.
     idle_at: Option<Instant>,
 }
 
-/// Removes the files of the groups that do not run here, and returns those of the others that have some.
-pub(super) fn survey(files: &IndexFiles, is_hosted: impl Fn(GroupId) -> bool) -> SortedSet<GroupId> {
+/// Removes the index files of groups that are not hosted here. Returns the groups that still have files.
+pub(super) fn remove_unhosted_files(
+    files: &IndexFiles,
+    is_hosted: impl Fn(GroupId) -> bool,
+) -> SortedSet<GroupId> {
     let mut groups = files.groups().unwrap_or_default();
     groups.retain(|group| is_hosted(*group) || files.keep_only(*group, &[]).is_err());
     groups
@@ -89,12 +92,12 @@ impl<M: HostedMachine> Hosted<M> {
         indexing.start(shared.now, move || Done::Loaded(files.load(id)));
     }
 
-    /// Why the last removal of the group's files has failed, if it has.
+    /// Why the last removal of the group's files failed, if it did.
     pub(super) fn index_failure(&self) -> Option<&str> {
         self.indexing.as_ref()?.failure.as_deref()
     }
 
-    /// Returns whether the group has no file of an index from before this compaction.
+    /// Requests removal of the group's index files for this compaction. Returns whether it is complete.
     pub(super) fn erase_indexes(&mut self, number: u64) -> bool {
         self.indexing.as_mut().is_none_or(|indexing| {
             if std::mem::replace(&mut indexing.erase, number) != number {
@@ -108,7 +111,7 @@ impl<M: HostedMachine> Hosted<M> {
     pub(super) fn drop_indexes(&mut self, shared: &mut Shared) -> bool {
         let is_done = self.erase_indexes(DROPPED);
         if !is_done {
-            self.tend_indexes(shared);
+            self.poll_index_jobs(shared);
             shared.is_blocked = true;
         }
         is_done
@@ -116,7 +119,7 @@ impl<M: HostedMachine> Hosted<M> {
 
     /// Returns 1 if a job has ended.
     #[inline]
-    pub(super) fn tend_indexes(&mut self, shared: &mut Shared) -> usize {
+    pub(super) fn poll_index_jobs(&mut self, shared: &mut Shared) -> usize {
         if self.indexing.is_none() && !self.keyspace().has_indexes() {
             return 0;
         }
@@ -171,7 +174,7 @@ impl<M: HostedMachine> Hosted<M> {
             shared.warnings.push(why);
             indexing.files_at = shared.now.after(RETRY_PAUSE);
         }
-        // A dropped group has left the totals.
+        // A dropped group no longer counts in the totals.
         if indexing.erase != DROPPED {
             self.publish(shared);
         }
@@ -223,9 +226,9 @@ impl<M: HostedMachine> Hosted<M> {
         }
         // Looking for an index to save takes time in proportion to their fields.
         let (is_idle, has_graph_work) = (idle_at <= now, keyspace.has_graph_work());
-        let is_occasion = indexing.has_new_snapshot || is_idle && !has_graph_work && indexing.may_be_unsaved;
-        if may_use_files && (is_occasion || indexing.check_at <= now) {
-            if let Some(image) = keyspace.index_image(is_occasion) {
+        let should_save = indexing.has_new_snapshot || is_idle && !has_graph_work && indexing.may_be_unsaved;
+        if may_use_files && (should_save || indexing.check_at <= now) {
+            if let Some(image) = keyspace.index_image(should_save) {
                 indexing.has_files = true;
                 return indexing.start(now, move || Done::Saved(image.id(), files.save(id, slot, &image)));
             }

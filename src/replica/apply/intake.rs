@@ -11,11 +11,11 @@ use std::collections::VecDeque;
 
 /// The most values that a turn takes from the ring. It exceeds what a turn applies, so a quiet group's entry overtakes a busy group's.
 const TAKEN_PER_TURN: usize = 256;
-/// The fast reads and retries in a backlog. Further ones are dropped, and their clients retry.
+/// The most fast reads and retries in a backlog. Further ones are dropped, and their clients retry.
 pub(super) const UNORDERED_MAX: usize = 256;
-/// The read batches that wait in a group. Further ones fail.
+/// The most read batches waiting in a group. Further ones fail.
 pub(super) const READS_MAX: usize = 16 << 10;
-/// With this many values in one backlog, the ring waits after all. Cores keep far fewer entries unapplied.
+/// A backlog of this size blocks the ring. Cores keep far fewer entries unapplied.
 const BACKLOG_MAX: usize = 128 << 10;
 
 /// The input of one group that is not yet processed, in order.
@@ -117,7 +117,7 @@ impl<M: HostedMachine> Hosted<M> {
 }
 
 impl<M: HostedMachine> ApplyAgent<M> {
-    /// Returns how many values it took.
+    /// Moves input from the ring to the backlogs. Returns the number of values moved.
     pub(super) fn take_decided(&mut self) -> usize {
         for count in 0..TAKEN_PER_TURN {
             let Some(value) = self.next_unsorted() else { return count };
@@ -143,7 +143,7 @@ impl<M: HostedMachine> ApplyAgent<M> {
         if must_sort { self.shared.ports.decided.pop() } else { None }
     }
 
-    /// Gives the value back if it has to wait.
+    /// Routes a value to its group. Returns the value if it has to wait.
     fn sort(&mut self, value: Decided) -> Option<Decided> {
         let id = group_of(&value);
         self.start_if_new(id);

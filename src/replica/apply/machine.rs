@@ -22,7 +22,8 @@ pub trait HostedMachine: Digestible + AsRef<Keyspace> + AsMut<Keyspace> {
     /// Connects the machine to the rest of the node, once before its first entry.
     fn attach(&mut self, group: &Group, front_ends: &FrontEnds);
 
-    /// Does a bounded step of what executing `batch` will need. It is called with the same batch until that is ready.
+    /// Does a bounded step of the preparation that `batch` needs. Called with the same batch until the batch
+    /// is ready.
     fn prepare(&mut self, batch: &[u8], kind: BatchKind) -> Prepared;
 
     /// Whether a read in `batch` could return something that expires between the log's time and `clock`.
@@ -31,7 +32,7 @@ pub trait HostedMachine: Digestible + AsRef<Keyspace> + AsMut<Keyspace> {
     /// Makes the next digest read one of `shares` of the state again. Returns false if there is nothing to read.
     fn rehash(&mut self, share: usize, shares: usize) -> bool;
 
-    /// Updates the machine's own numbers. It is called after every turn that applied entries, so it must be cheap.
+    /// Updates the machine's own counters. Called after every turn that applied entries, so it must be cheap.
     fn publish(&self, status: &StoreStatus);
 
     /// Updates the numbers by which the node enforces its memory limit. `alarms` is `None` at feature levels without alarms.

@@ -100,7 +100,7 @@ pub struct ApplyAgent<M: HostedMachine> {
     /// The last turn with input applied at least `LONG_TURN_BYTES`, so the next probably does too.
     are_turns_long: bool,
     has_yielded: bool,
-    /// It has warned that the node is out of memory.
+    /// Whether the out-of-memory warning has been issued.
     was_full: bool,
 }
 

@@ -38,7 +38,7 @@ impl Pace {
         let total = if HASHED_AT_ONCE < nodes { nodes as u64 } else { 0 };
         Pace { begun, total, within: DIGEST_WITHIN, from: from.0, within_log }
     }
-    /// The pace of a digest that follows the clock alone.
+    /// The pace of a digest that depends only on the clock.
     pub fn of_timed_digest(begun: Instant, nodes: usize, within: Duration) -> Pace {
         let total = if HASHED_AT_ONCE < nodes { nodes as u64 } else { 0 };
         Pace { begun, total, within, from: u64::MAX, within_log: 1 }

@@ -6,10 +6,10 @@ use std::collections::VecDeque;
 /// The permits of each [`Pool`].
 pub(super) const PERMITS_MAX: usize = 4;
 
-/// Who decides when a group takes snapshots. Each kind has its own permits, so neither can starve the other.
+/// What triggers a group's snapshots. Each kind has its own permits, so neither can starve the other.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Pool {
-    /// The agent, by the growth of the log.
+    /// The agent, based on log growth.
     Scheduled,
     /// The protocol, at a checkpoint.
     Checkpoint,
@@ -18,7 +18,7 @@ pub(super) enum Pool {
 /// A group's claim to a permit.
 pub(super) struct Claim {
     pool: Pool,
-    /// The group holds a permit or waits for one.
+    /// Whether the group holds a permit or is queued for one.
     is_made: bool,
 }
 

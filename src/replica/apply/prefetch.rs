@@ -1,4 +1,5 @@
-//! Makes a group's batches wait until the cold values that they will read have arrived, and its entries while the disk is behind.
+//! Delays a group's batches until their cold values are loaded, and delays its entries while the disk is
+//! behind.
 
 use super::HostedMachine;
 use super::commit::Committed;
@@ -14,9 +15,10 @@ use quorate_core::wire::{Entry, EntryKind};
 use quorate_store::Keyspace;
 use quorate_store::values::{Readiness, Reads, Unreadable};
 
-/// While one batch waits, so many of the next ask for their values too.
+/// While one batch waits, values are also prefetched for this many batches behind it.
 const AHEAD_MAX: usize = 64;
-/// A checkpoint is due when the long values have shrunk by this much and by a quarter, because only it frees their space.
+/// A checkpoint is due when the long values have shrunk by this much and by a quarter, because only a
+/// checkpoint frees their space.
 const SHRUNK_BYTES_MIN: u64 = 16 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -24,24 +26,25 @@ enum Batch {
     Entry(Slot),
     Read(u64),
     FastRead,
-    /// What the last entry has left.
+    /// Work deferred by the last entry.
     Work,
 }
 
 #[derive(Default)]
 pub(super) struct Prefetches {
-    /// For the batches that have asked and have not run.
+    /// The value reads of batches that have not run yet.
     reads: SortedMap<Batch, Reads>,
-    /// The slot of the last restored snapshot. A local checkpoint of that slot may need the values of the state that it has replaced.
+    /// The slot of the last restored snapshot. A local checkpoint at that slot may still need the values of
+    /// the replaced state.
     pub restored: Slot,
-    /// The most bytes of long values since the last checkpoint.
+    /// The peak bytes of long values since the last checkpoint.
     pub long_bytes_max: u64,
     /// A read whose search needs a value that cannot be read.
     pub failed_search: Option<u64>,
 }
 
 impl Prefetches {
-    /// Whether a read cannot be answered. It is then forgotten.
+    /// Whether a read has failed. If so, its state is discarded.
     #[inline]
     pub fn has_failed(&mut self, id: u64) -> bool {
         let has_failed = self.failed_search.take_if(|failed| *failed == id).is_some() || self.is_failed(id);
@@ -99,12 +102,12 @@ impl<M: HostedMachine> Hosted<M> {
         }
         let runs_reads = self.has_replies(shared, entry.origin, held.is_answered);
         let batch = Batch::Entry(entry.slot);
-        // Planning in every turn would take longer than the eviction that the entry waits for.
+        // Planning again in every turn would take longer than the eviction that the entry waits for.
         let is_planned = is_congested && self.prefetches.reads.contains_key(&batch);
         if !is_planned && Marker::of(entry.origin, entry.sequence) == Some(Marker::Purge) {
             self.store.keyspace_mut().prefetch_purge(self.prefetches.reads.entry(batch).or_default());
         }
-        // One whose value is damaged waits for the repair.
+        // An entry with a damaged value waits for the repair.
         if (!is_planned || canary::on(Canary::EntryPinsCache))
             && self.prefetch(shared, batch, entry.body.bytes(), runs_reads) == Readiness::Ready
             && !is_congested
@@ -132,7 +135,8 @@ impl<M: HostedMachine> Hosted<M> {
         self.prefetch_ahead(shared, batches);
     }
 
-    /// Applies an entry. With `None` it has met a damaged value and had no effect, and `prefetch_entry` waits for the repair.
+    /// Applies an entry. Returns `None` if it hit a damaged value; it then had no effect, and
+    /// `prefetch_entry` waits for the repair.
     #[inline]
     pub(super) fn attempt_entry(
         &mut self,
@@ -149,7 +153,7 @@ impl<M: HostedMachine> Hosted<M> {
         outcome.map_err(|value| self.await_repair(batch, value)).ok()
     }
 
-    /// Runs a read batch. Returns false if it has met a damaged value.
+    /// Runs a read batch. Returns false if it hit a damaged value.
     #[inline]
     pub(super) fn attempt_read(&mut self, batch: &[u8], replies: &mut Replies) -> bool {
         if !self.keyspace().has_cold_values() {
@@ -159,7 +163,8 @@ impl<M: HostedMachine> Hosted<M> {
         Keyspace::attempt_read(self.applier_mut(), batch, replies).is_ok()
     }
 
-    /// Does a step of the work that the last entry has left. Returns false while that waits for a damaged value.
+    /// Does one step of the last entry's deferred work. Returns false while it waits for a damaged value to
+    /// be repaired.
     pub(super) fn attempt_work_step(&mut self, shared: &mut Shared) -> bool {
         if !self.is_repaired(shared, Batch::Work) {
             return false;
@@ -176,7 +181,7 @@ impl<M: HostedMachine> Hosted<M> {
         self.store.keyspace().await_repair(value, self.prefetches.reads.entry(batch).or_default());
     }
 
-    /// For work without a plan: whether the values of `await_repair` have arrived.
+    /// For work with no prefetch plan: whether the values requested by `await_repair` have arrived.
     fn is_repaired(&mut self, shared: &mut Shared, batch: Batch) -> bool {
         let is_ready =
             self.prefetches.reads.get_mut(&batch).is_none_or(|it| it.readiness() == Readiness::Ready);
@@ -187,7 +192,8 @@ impl<M: HostedMachine> Hosted<M> {
         is_ready
     }
 
-    /// What the held entry of this slot waits for, or else the work of the last, if that is the disk or the cache.
+    /// The disk or cache condition, if any, that stalls the held entry at `slot`, or the last entry's
+    /// deferred work if `slot` is `None`.
     pub(super) fn storage_stall(&mut self, shared: &Shared, slot: Option<Slot>) -> Option<Stall> {
         let values = shared.cache.as_ref()?.values();
         match self.prefetches.reads.get_mut(&slot.map_or(Batch::Work, Batch::Entry)).map(Reads::readiness) {
@@ -219,21 +225,22 @@ impl<M: HostedMachine> Hosted<M> {
         }
     }
 
-    /// Returns whether the read can be answered now, if only with an error.
+    /// Returns whether the read can be answered now, possibly with an error.
     #[inline]
     pub(super) fn prefetch_read(&mut self, shared: &mut Shared, id: u64, body: &[u8]) -> bool {
         !self.keyspace().has_cold_values()
             || self.prefetch(shared, Batch::Read(id), body, true) != Readiness::Waiting
     }
 
-    /// Asks for the values of the reads behind the first.
+    /// Prefetches values for the reads queued behind the first.
     pub(super) fn prefetch_waiting(&mut self, shared: &mut Shared) {
         let next = self.waiting.iter().take(AHEAD_MAX).map(|read| (Batch::Read(read.id), &read.body));
         let new = next.filter(|(batch, _)| !self.prefetches.reads.contains_key(batch));
         self.prefetch_ahead(shared, new.map(|(batch, body)| (batch, body.clone(), true)).collect());
     }
 
-    /// Returns a native client's fast read if it can be answered now. One that fails gets no answer from this replica.
+    /// Returns a native client's fast read if it can be answered now. This replica does not answer one that
+    /// fails.
     pub(super) fn prefetch_fast_read(&mut self, shared: &mut Shared, ask: Decided) -> Option<Decided> {
         let Decided::Ask { body, .. } = &ask else { return Some(ask) };
         if !self.keyspace().has_cold_values() {
@@ -250,7 +257,8 @@ impl<M: HostedMachine> Hosted<M> {
         None
     }
 
-    /// Passes on the references that the state has given up. Returns 1 if that makes a checkpoint due, which only `is_tidy` allows.
+    /// Releases the value references that the state has dropped. Returns 1 if this makes a checkpoint due,
+    /// which requires `is_tidy`.
     #[inline]
     pub(super) fn retire_values(&mut self, is_tidy: bool) -> usize {
         let slot = self.applier().applied().max(self.prefetches.restored.next());

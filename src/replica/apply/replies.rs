@@ -24,23 +24,24 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The digests retained per node, which is more than a front end has batches in flight. Each costs about 100 bytes.
+/// Digests retained per node. This exceeds a front end's batches in flight. Each costs about 100 bytes.
 const RETAINED_MAX: usize = 1024;
 
 /// Every replica sends replies up to this size in full. Longer ones are sent by f + 1 replicas, and by all after a retry.
 const WHOLE_BYTES_MAX: usize = 16 << 10;
-/// The bytes of replies retained per lane, not counting the newest. A client can request more than a node has memory.
+/// The bytes of replies retained per request stream, not counting the newest. A client can request more than
+/// a node has memory.
 const RETAINED_BYTES_MAX: usize = 4 << 20;
 /// The replies to one client that may wait for space in the ring. Further ones are dropped, and the client retries.
 const PENDING_MAX: usize = 1024;
 /// The same limit in bytes, which two replies may exceed.
 const PENDING_BYTES_MAX: usize = 8 << 20;
-/// The bytes of fast reads that one client gets per period. They delay all other work, so further reads must go through the log, where
-/// clients get fair shares.
+/// The bytes of fast reads allowed per client and period. Fast reads delay all other work, so further reads
+/// must go through the log, where clients get fair shares.
 const FAST_READ_BYTES_MAX: usize = 16 << 20;
 const FAST_READ_PERIOD: Duration = Duration::from_millis(100);
 
-/// For each node, a number that rises when a message to it may have been lost.
+/// For each node, a counter that increases when a message to it may have been lost.
 pub(super) type Losses = Arc<SortedMap<NodeId, SharedCounter>>;
 
 /// Another node that waits for reply digests.
@@ -57,7 +58,8 @@ struct Peer {
 /// A native client.
 #[derive(Default)]
 struct Client {
-    /// The latest replies of each lane, and their total bytes. Invariant: they are of one incarnation, in ascending order.
+    /// The latest replies of each request stream, and their total bytes. Invariant: they are of one
+    /// incarnation, in ascending order.
     last: SortedMap<u8, (VecDeque<Reply>, usize)>,
     pending: VecDeque<Reply>,
     /// The cost of its fast reads since `period_start`.
@@ -82,7 +84,7 @@ impl Client {
         retained.push_back(reply.clone());
     }
     fn enqueue(&mut self, reply: Reply) {
-        // A long reply that is repeated must not displace the next one.
+        // A resent long reply must not displace the next one.
         let is_long = |it: &Reply| PENDING_BYTES_MAX < it.body.len();
         let exempt = || self.pending.iter().find(|it| is_long(it)).map_or(0, |it| it.body.len());
         let bytes = bytes(&self.pending);
@@ -115,7 +117,7 @@ pub(super) struct GroupReplies {
     members: NodeSet,
     /// The nodes that wait for digests, if any do.
     losses: Option<Losses>,
-    /// Those of them that have been replied to. Invariant: sorted by id.
+    /// The nodes in `losses` that have been sent a reply. Invariant: sorted by id.
     peers: Vec<Peer>,
     /// The clients that this replica has replied to.
     clients: SortedMap<NodeId, Client>,
@@ -216,8 +218,8 @@ impl GroupReplies {
             self.members = members.now().map_or(self.first, |(_, membership)| membership.nodes());
         }
     }
-    /// Whether this replica is one of the f + 1 that send a long reply in full. The members take turns, and they agree on the turn
-    /// because they all apply a batch in the same epoch.
+    /// Whether this replica is one of the f + 1 that send a long reply in full. The role rotates, and the
+    /// members agree on it because they all apply a batch in the same epoch.
     fn sends_in_full(&self, lane: u8, sequence: u64) -> bool {
         if !self.is_byzantine {
             return true;
@@ -227,8 +229,8 @@ impl GroupReplies {
         let position = self.members.iter().position(|member| member == self.me);
         position.is_some_and(|position| (position + count - turn) % count <= (count - 1) / 3)
     }
-    /// Whether this replica counts a batch for the verdict on health. A node counts its own clients' commands, and one replica those of
-    /// a native client: the leader, or else each member in its turn.
+    /// Whether this replica counts a batch in the health statistics. A node counts its own clients' commands.
+    /// One replica counts a native client's: the leader or, without one, each member in rotation.
     pub fn counts(&self, origin: Origin, sequence: u64) -> bool {
         let counter = match NodeId(self.leader.get() as u8) {
             NodeId(0) => self.members.iter().nth((sequence % self.members.len().max(1) as u64) as usize),
@@ -310,7 +312,8 @@ impl GroupReplies {
         let body = if whole { Body::new(replies.bytes.into()) } else { Body::EMPTY };
         client.enqueue(Reply { boot, lane, sequence: id, leader, epoch, digest, body });
     }
-    /// Answers a fast read with a digest that no other replica sends, so that the client soon has the read ordered.
+    /// Answers a fast read with a digest that no other replica sends, so that the client quickly falls back
+    /// to an ordered read.
     pub fn abstain(&mut self, Origin { node, boot, lane }: Origin, id: u64) {
         let (leader, epoch, digest) = (NodeId(self.leader.get() as u8), self.epoch, Digest::of(&[self.me.0]));
         if let Some(client) = self.client(node) {
@@ -333,7 +336,8 @@ impl GroupReplies {
             client.enqueue(Reply { leader, epoch, ..reply });
         }
     }
-    /// Sends queued replies while the ring has space, and returns how many and whether that was all.
+    /// Sends queued replies while the ring has space. Returns how many it sent and whether the queues are now
+    /// empty.
     pub fn send(&mut self, out: &mut Producer<Outgoing>) -> (usize, bool) {
         let mut count = 0;
         for (id, client) in &mut self.clients {
@@ -376,7 +380,7 @@ mod tests {
 
     const CLIENT: NodeId = NodeId(64);
 
-    /// A replica of four.
+    /// Replica `me` in a group of four.
     fn first(me: u8) -> (NodeId, NodeSet) {
         (NodeId(me), (1..=4).map(NodeId).collect())
     }
@@ -419,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_never_heard_costs_a_bounded_memory() {
+    fn an_unreachable_node_uses_bounded_memory() {
         let (to_seal, _out) = ring(1);
         let mut sender = ReplySender::new(
             GROUP_ONE,
@@ -445,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_asks_for_more_than_it_hears_costs_a_bounded_memory() {
+    fn a_client_that_does_not_read_its_replies_uses_bounded_memory() {
         let (to_seal, _out) = ring(1);
         let mut sender =
             ReplySender::new(GROUP_ONE, to_seal, SharedCounter::new(2), first(2), [].into_iter());
@@ -508,7 +512,7 @@ mod tests {
     }
 
     #[test]
-    fn who_sends_a_long_reply_whole_follows_the_members_and_each_reply_names_its_epoch() {
+    fn the_senders_of_a_long_reply_follow_the_membership_and_each_reply_names_its_epoch() {
         use quorate_core::crypto::{ClusterId, VerifyingKey};
         use quorate_core::wire::members::{Member, Membership, ReconfigRequest};
         let members = [2, 5, 6].map(|id| Member::modelled(NodeId(id), VerifyingKey([id; 32])));

@@ -17,7 +17,7 @@ enum Queue {
     Background,
 }
 
-/// The ids in it may belong to groups that were dropped since.
+/// The run queues and timers. They may hold the ids of groups that have since been dropped.
 #[derive(Default)]
 pub(super) struct Schedule {
     ready: [VecDeque<GroupId>; 2],
@@ -40,7 +40,8 @@ impl Schedule {
             self.ready[queue as usize].push_back(group);
         }
     }
-    /// An earlier timer stays, because a busy group postpones its deadline with every entry.
+    /// Sets the group's timer. An earlier timer is kept, because a busy group postpones its deadline with
+    /// every entry.
     fn arm(&mut self, group: GroupId, place: &mut Place, at: Instant) {
         if place.timer.is_none_or(|armed| at < armed) {
             self.disarm(group, place);

@@ -1,4 +1,5 @@
-//! Gives a machine's searches and indexes their steps, so that neither delays the other groups and agents of the thread.
+//! Runs a machine's searches and indexing in steps, so that they do not delay the thread's other groups and
+//! agents.
 
 use super::HostedMachine;
 use super::commit::Committed;
@@ -19,13 +20,13 @@ const GRAPH_PAUSE: Duration = Duration::from_millis(4);
 
 #[derive(Default)]
 pub(super) struct Searching {
-    /// The held entry, or `fast_read`, waits for its searches or for the disk.
+    /// Whether the held entry or `fast_read` is waiting for its searches or for the disk.
     pub blocks_entries: bool,
-    /// A [`Decided::Ask`] that has left its queue.
+    /// A [`Decided::Ask`] that has been dequeued.
     pub fast_read: Option<Decided>,
-    /// Which of the searches behind the oldest had the last step.
+    /// Which of the searches behind the oldest was stepped last.
     pub turn: usize,
-    /// What the last step of a search has stopped for.
+    /// What the last search step is waiting for.
     pub wait: Option<Readiness>,
     graph_step_at: Instant,
 }
@@ -45,7 +46,7 @@ impl<M: HostedMachine> Hosted<M> {
         prepared.is_ready
     }
 
-    /// Like `prepare` for a read. One whose documents cannot be read is ready to fail.
+    /// Like `prepare`, for a read. A read with unreadable documents counts as ready, and then fails.
     #[inline]
     pub(super) fn prepare_read(&mut self, shared: &mut Shared, id: u64, batch: &[u8]) -> bool {
         self.prefetches.is_failed(id)
@@ -62,7 +63,7 @@ impl<M: HostedMachine> Hosted<M> {
         has_failed
     }
 
-    /// Starts the reads that the last step has asked for, and returns what it has stopped for.
+    /// Starts the value reads that the last step requested, and returns what it is waiting for.
     fn await_index(&mut self, shared: &mut Shared) -> Option<Readiness> {
         let keyspace = self.keyspace_mut();
         let wait = keyspace.take_index_wait();
@@ -89,7 +90,7 @@ impl<M: HostedMachine> Hosted<M> {
         self.prepare(shared, entry.body.bytes(), BatchKind::Entry { has_replies })
     }
 
-    /// Whether this replica makes the replies to a batch, and so runs its reads.
+    /// Whether this replica produces the replies to a batch, and so runs its reads.
     #[inline]
     pub(super) fn has_replies(&self, shared: &Shared, origin: Origin, is_answered: bool) -> bool {
         origin == shared.own || self.owes_replies(origin, is_answered) || is_cached(origin)
@@ -98,7 +99,8 @@ impl<M: HostedMachine> Hosted<M> {
     /// Whether another node or a native client still waits for this replica's replies to a batch.
     #[inline]
     pub(super) fn owes_replies(&self, origin: Origin, is_answered: bool) -> bool {
-        // A member's low watermark rises with its own log while it still waits for the others' digests. So only a client's counts.
+        // A member's low watermark advances with its own log even while it waits for other replicas' digests,
+        // so trust only a client's.
         let has_its_replies = is_answered && is_client(origin.node);
         !has_its_replies && self.replies.is_owed(origin.node)
     }
@@ -129,7 +131,7 @@ impl<M: HostedMachine> Hosted<M> {
     }
 }
 
-/// Frees the contents of dropped indexes on a thread that then ends. If none can be started, they are freed here.
+/// Frees the contents of dropped indexes on a temporary thread, or inline if no thread can be started.
 #[inline]
 pub(super) fn free(garbage: Vec<Box<dyn Send>>) {
     if !garbage.is_empty() {

@@ -28,9 +28,11 @@ pub(super) const DECIDED_PER_TURN: usize = 64;
 const BODY_BYTES_PER_TURN: usize = 64 << 10;
 /// A turn ends after this many bytes of replies, because producing them delays every other agent on the thread.
 const REPLY_BYTES_PER_TURN: usize = 2 << 20;
-/// A turn leaves a queue after this many groups have done a step of a snapshot, of a digest or of freeing memory.
+/// A turn moves on from a queue after this many groups have done a step of a snapshot, a digest or freeing
+/// memory.
 const BACKGROUND_STEPS_PER_TURN: usize = 4;
-/// With this many reports waiting for the snapshot manager, further digests are not compared. Other reports answer its commands.
+/// With this many reports waiting for the snapshot manager, further digest reports are dropped. Other reports
+/// answer the manager's commands, so they are always queued.
 const UNSENT_REPORTS_MAX: usize = 16 << 10;
 
 /// The work of the current turn, over all groups.
@@ -50,26 +52,28 @@ pub(super) struct Shared {
     pub shard: u8,
     answers_at: Selection,
     keeps_at: Selection,
-    /// The groups that found `keeps` full, in that order. Each holds a permit.
+    /// The groups that found `keeps` full, in order of arrival. Each holds a snapshot permit.
     keeps_waiting: Vec<GroupId>,
     pub loads_at: Selection,
-    /// The cluster's only group. It reads `decided` itself, so the replica waits whenever the group does.
+    /// Set if the cluster has only one group. That group reads `decided` directly, so the replica waits
+    /// whenever the group does.
     pub sole: Option<GroupId>,
-    /// Input that has left its ring and is not yet with its group.
+    /// Input that was popped from its ring but not yet passed to its group.
     pub held: Option<Decided>,
     pub held_load: Option<(GroupId, Load)>,
     pub now: Instant,
     /// The wall clock at `now`.
     pub clock: Stamp,
     pub spent: Spent,
-    /// `answers` or `feedback` was full in this turn.
+    /// Whether `answers` or `feedback` was full in this turn.
     pub is_blocked: bool,
-    /// What has yet to enter the ring. The replica takes none while one of its own rings is full.
+    /// Feedback that waits for space in the ring. The replica consumes none while one of its own rings is
+    /// full.
     pub unsent_feedback: VecDeque<Feedback>,
     unsent_reports: VecDeque<(GroupId, Report)>,
     /// Zero if replicas are not compared.
     pub compare_interval: Duration,
-    /// The groups that apply no entries until they are repaired.
+    /// The number of groups that apply no entries until they are repaired.
     pub paused: usize,
     pub permits: Permits,
     pub idle_spacing: Spacing,
@@ -77,7 +81,7 @@ pub(super) struct Shared {
     pub replies_kept_for: Duration,
     /// The embedded engine keeps no values on disk, so it has none.
     pub cache: Option<Cache>,
-    /// Without it, indexes are not saved, and the agent builds their graphs itself.
+    /// If `None`, indexes are not saved, and the agent builds their graphs itself.
     pub index_files: Option<IndexFiles>,
     pub catalogs: CatalogOffers,
     pub forwarder: Forwarder,
@@ -85,11 +89,11 @@ pub(super) struct Shared {
     pub native_tally: NativeTally,
     /// Set while a continuous backup runs.
     pub backup_budget: Option<crate::groups::unshipped::Budget>,
-    /// At most one for each entry that the tracker knows.
+    /// At most one warning for each entry that the crash tracker knows.
     pub warnings: Vec<String>,
     /// The highest feature level of a group.
     pub level_max: u64,
-    /// A log holds batches of this later incarnation of the node.
+    /// Set if a log holds batches from a later incarnation of this node.
     pub superseded_by: Option<u64>,
     pub totals: Totals,
     /// Nanoseconds from an entry's commit until its replies are ready.
@@ -178,8 +182,9 @@ impl Shared {
     pub fn may_answer(&mut self, group: GroupId) -> bool {
         self.spent.reply_bytes < REPLY_BYTES_PER_TURN && self.has_answer_space(group)
     }
-    /// Call it after a change of the state and before any answer from that state. Commands that span groups rely on it: a front end
-    /// that has an answer of group 1 also has the routes of the catalog that group 1 held then.
+    /// Publishes group 1's catalog. Must be called after a state change and before any answer from that
+    /// state. Commands that span groups rely on this: a front end that has an answer from group 1 also has
+    /// the routes of the catalog that group 1 held then.
     #[inline]
     pub fn offer_catalog(&mut self, group: GroupId, keyspace: &Keyspace) {
         if group == GROUP_ONE
@@ -199,7 +204,8 @@ impl Shared {
         assert!(pushed.is_ok(), "only this agent fills the ring");
     }
 
-    /// Whether the group may push to `keeps` now. It leaves space for those that have waited longer, or it could starve them.
+    /// Whether the group may push to `keeps` now. Space is reserved for groups that have waited longer, so
+    /// they cannot starve.
     pub fn has_keep_space(&mut self, group: GroupId) -> bool {
         let position = self.keeps_waiting.iter().position(|waiting| *waiting == group);
         let has_space = match position.unwrap_or(self.keeps_waiting.len()) {

@@ -14,32 +14,37 @@ use quorate_store::SnapshotPurpose;
 
 const SAVED_BYTES_PER_TURN: usize = 64 << 10;
 const CHUNKS_PER_TURN: usize = 4;
-/// With more bytes of chunks ready, the snapshot is no longer paced. Writes produce chunks regardless of the pace, and a longer backlog
-/// costs page faults and leaves the cache before it is hashed.
+/// With more than this many bytes of chunks ready, the snapshot is no longer paced. Writes produce chunks
+/// regardless of the pace, and a longer backlog causes page faults and falls out of the CPU cache before it
+/// is hashed.
 const READY_BYTES_MAX: usize = 1 << 20;
 /// A snapshot that a peer waits for is written this many times faster.
 const URGENT_SPEEDUP: u32 = 8;
 /// A snapshot is due only if the state is at most this many times the log's growth since the previous one. Otherwise small writes would
 /// cause a large state to be written over and over.
 const WRITE_AMPLIFICATION_MAX: u64 = 4;
-/// Beyond this size, each byte of state needs this many of log. Saving a record of a large table costs about as much as writing it.
+/// Beyond this size, each byte of state requires `LARGE_LOG_RATIO` bytes of log before a snapshot is due.
+/// Saving a record of a large table costs about as much as writing it.
 const SMALL_STATE_BYTES: u64 = 192 << 20;
 const LARGE_LOG_RATIO: u64 = 2;
-/// A byte threshold in this range rises within it to this many times the state, so that snapshots take little of the disk's bandwidth.
-/// An operator who has set a lower one wants a short log.
+/// A byte threshold in this range is raised, up to the end of the range, to `LONG_LOG_RATIO` times the state,
+/// so that snapshots use little disk bandwidth. A lower threshold is kept, because the operator evidently
+/// wants a short log.
 const LONG_LOG_BYTES: std::ops::RangeInclusive<u64> = 256 << 20..=1 << 30;
 const LONG_LOG_RATIO: u64 = 10;
-/// The byte threshold is this many times lower while values go to disk anyway. A checkpoint then adds little, and shortens a restart.
+/// The byte threshold is divided by this while values are being evicted to disk anyway. A snapshot is then
+/// cheap, and shortens a restart.
 const EVICTING_DIVISOR: u64 = 4;
 /// A long value is hashed, indexed and later collected, so its bytes count this many times.
 const LONG_VALUE_COST: u64 = 4;
 /// The approximate bytes that an entry adds to the log besides its body.
 const ENTRY_OVERHEAD: u64 = 128;
-/// An idle group takes a snapshot if its log has grown by this much since the previous one, and by this many times its state.
+/// An idle group takes a snapshot if its log has grown by this much since the previous one, and by
+/// `IDLE_LOG_RATIO_MIN` times its state.
 const IDLE_LOG_BYTES_MIN: u64 = 2 << 20;
 const IDLE_LOG_RATIO_MIN: u64 = 2;
 
-/// What the snapshot manager is sent next.
+/// The next message for the snapshot manager.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
     Idle,
@@ -53,20 +58,23 @@ pub(super) struct Snapshots {
     triggers: Triggers,
     phase: Phase,
     pace: Pace,
-    /// The snapshot manager needs a new snapshot, because it cannot read the last one.
+    /// Whether a new snapshot was requested, for example because the snapshot manager cannot read the last
+    /// one.
     is_requested: bool,
-    /// It needs an export, and the snapshot in progress is one.
+    /// Whether the snapshot manager has requested an export.
     is_export_requested: bool,
     is_export: bool,
     /// The entries and log bytes applied since the last snapshot began.
     entries_since: u64,
     bytes_since: u64,
     command_bytes_since: u64,
-    /// The part of `bytes_since` that is a head start, not log.
+    /// The part of `bytes_since` that is this node's initial offset (`Triggers::ahead`) rather than real log
+    /// growth.
     bytes_ahead: u64,
-    /// The group is idle, and a snapshot will shorten its log.
+    /// Whether the group is idle and a snapshot would shorten its log.
     is_log_long: bool,
-    /// A scheduled snapshot begins once it has a permit. A checkpoint's begins at its slot, and only the writing waits.
+    /// The claim to a snapshot permit. A scheduled snapshot begins once it has a permit. A snapshot for a
+    /// protocol checkpoint begins at its slot, and only the writing waits.
     claim: Claim,
 }
 
@@ -100,7 +108,8 @@ impl Snapshots {
     pub fn request_export(&mut self) {
         self.is_export_requested = true;
     }
-    /// A transaction has two entries in each of its partitions, which share one threshold. So only the bytes of its entries count.
+    /// Counts an applied entry. A transaction has two entries in each of its partitions, which share one
+    /// threshold, so only the bytes of its entries count.
     pub fn count_entry(&mut self, body_bytes: usize, is_transaction: bool) {
         self.entries_since += u64::from(!is_transaction);
         self.command_bytes_since += body_bytes as u64;
@@ -120,7 +129,8 @@ impl Snapshots {
         self.is_log_long =
             self.triggers.entries < u64::MAX && log_bytes_min <= self.bytes_since - self.bytes_ahead;
     }
-    /// The state was replaced or dropped. The snapshot manager discards the unfinished snapshot by itself.
+    /// Resets the schedule after the state was replaced or dropped. The snapshot manager discards the
+    /// unfinished snapshot by itself.
     pub fn restart(&mut self, group: GroupId, shared: &mut Shared) {
         self.phase = Phase::Idle;
         self.reset_counts();
@@ -139,7 +149,8 @@ impl Snapshots {
     pub fn deadline(&self, now: Instant) -> Option<Instant> {
         (self.phase == Phase::Chunks).then(|| self.pace.next(now))
     }
-    /// `cached_bytes` are the long values that a checkpoint may have to store. `None` while they go to disk anyway.
+    /// Whether a snapshot is due. `cached_bytes` is the size of the long values that it may have to store, or
+    /// `None` while they are being evicted to disk anyway.
     fn is_due(&self, state_bytes: u64, cached_bytes: Option<u64>) -> bool {
         let divisor = if cached_bytes.is_none() { EVICTING_DIVISOR } else { 1 };
         let cost = state_bytes + cached_bytes.unwrap_or(0) * LONG_VALUE_COST;
@@ -214,7 +225,7 @@ impl<M: HostedMachine> Hosted<M> {
         }
     }
 
-    /// About the bytes that a snapshot writes, whatever has changed.
+    /// The approximate number of bytes that a snapshot writes, regardless of what has changed.
     pub(super) fn snapshot_bytes(&self) -> u64 {
         let full = self.keyspace().bytes_with_stubs();
         full.map_or(self.applier().machine().size_bytes(), |full| full / STUB_CHAIN_FILES_MAX as u64)
@@ -265,7 +276,8 @@ impl<M: HostedMachine> Hosted<M> {
         if self.is_snapshot_on_schedule(shared) {
             return 0;
         }
-        // Steps wait for the snapshot manager. Writes do not, but they add at most the size of the state.
+        // Snapshot steps wait for the snapshot manager. Client writes do not, but they add at most the size
+        // of the state.
         let may_step = self.applier().machine().snapshot_ready_bytes() < SAVED_BYTES_PER_TURN;
         let is_complete = may_step && self.applier_mut().snapshot_step(SAVED_BYTES_PER_TURN);
         let waits = !is_complete && self.keyspace().is_snapshot_waiting();

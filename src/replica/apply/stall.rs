@@ -1,6 +1,7 @@
-//! Notices that a group's entries wait and none is applied, and publishes the cause for `/readyz`.
+//! Detects that a group has waiting entries but applies none, and publishes the cause for `/readyz`.
 //!
-//! Long work that advances in steps, such as a search, is no stall. All replicas do it together, so none could take over the clients.
+//! Long work that advances in steps, such as a search, is not a stall. All replicas do it at the same time,
+//! so none could take over the clients.
 
 use super::HostedMachine;
 use super::hosted::Hosted;
@@ -10,7 +11,7 @@ use quorate_core::base::Instant;
 use quorate_store::values::Readiness;
 
 impl<M: HostedMachine> Hosted<M> {
-    /// Call it after the entries of a turn.
+    /// Must be called after the entries of a turn.
     #[inline]
     pub(super) fn review_stall(&mut self, shared: &Shared) {
         if self.held.is_some()

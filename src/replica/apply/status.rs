@@ -54,7 +54,7 @@ impl<M: HostedMachine> Hosted<M> {
         shared.totals.memory = shared.totals.memory - self.counts.memory + memory;
         self.counts.memory = memory;
         let (applier, machine) = (self.applier(), self.applier().machine());
-        // An idle group needs one entry after its level has risen.
+        // An idle group needs one entry after its feature level has risen.
         let needs_entry = self.keyspace().awaits_separation(applier.level());
         let due = if needs_entry { Some(applier.timestamp()) } else { machine.next_deadline() };
         shared.level_max = shared.level_max.max(applier.level());

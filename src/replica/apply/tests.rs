@@ -104,7 +104,7 @@ impl Bench {
             other => panic!("{other:?}"),
         })
     }
-    /// Turns until nothing is done, and takes all answers.
+    /// Runs turns until there is no more work, and returns all answers.
     fn settle(&mut self) -> Vec<Answer> {
         let mut answers = Vec::new();
         loop {
@@ -179,7 +179,7 @@ fn reads_and_short_searches_overtake_a_long_search_but_not_their_slot() {
 }
 
 #[test]
-fn own_batches_are_answered_and_reads_wait_for_their_slot_and_for_those_before() {
+fn local_batches_are_answered_and_reads_wait_for_their_slot_and_earlier_reads() {
     let mut bench = bench(NEVER, 64);
     let other = Origin { node: NodeId(2), ..ORIGIN };
     bench.commit(entry(1, other, 1, "SET k theirs"));
@@ -199,7 +199,7 @@ fn own_batches_are_answered_and_reads_wait_for_their_slot_and_for_those_before()
     assert_eq!(status.memory.get(), bench.agent.store().memory());
 }
 
-/// An entry in slot 1, after which slot 4 is the last of its epoch, and the voices of the next.
+/// An entry in slot 1 that makes slot 4 the last of its epoch, and the voter set of the next epoch.
 fn reconfig() -> (Entry, VoterSet) {
     let members = vec![Member::modelled(ORIGIN.node, VerifyingKey([1; 32]))];
     let membership = Membership { epoch: 1, faulty: 0, members, ..Membership::default() };
@@ -260,7 +260,7 @@ fn long_replies_are_made_in_turns_of_bounded_length() {
 }
 
 #[test]
-fn a_gap_waits_for_a_load_which_answers_for_what_it_swallowed() {
+fn a_gap_waits_for_a_snapshot_which_supersedes_the_batches_that_it_covers() {
     let mut bench = bench(NEVER, 64);
     bench.commit(entry(1, ORIGIN, 1, "INCR n"));
     bench.commit(entry(8, ORIGIN, 8, "INCR n"));
@@ -270,7 +270,7 @@ fn a_gap_waits_for_a_load_which_answers_for_what_it_swallowed() {
     let expected = [Answer::Superseded { sequence: 7 }, written(8, ":8\r\n"), read(1, "$1\r\n8\r\n")];
     assert_eq!(bench.load(id, &chunks), expected);
     assert_eq!((bench.status.applied.get(), bench.status.settled.get()), (8, 8));
-    // An older one changes nothing, and what it holds is not applied again.
+    // An older snapshot changes nothing, and its entries are not applied again.
     assert_eq!(bench.load(id, &chunks), []);
     bench.commit(entry(5, ORIGIN, 5, "INCR n"));
     bench.commit(entry(9, ORIGIN, 9, "INCR n"));
@@ -321,9 +321,9 @@ fn snapshots_are_made_when_due_however_slowly_they_are_taken() {
     assert!(5 <= whole, "{whole} of {ids:?}");
 }
 
-/// The disk is slower than the network: what is applied meanwhile makes the log longer.
+/// If the disk is slower than the network, entries applied during a snapshot make the log longer.
 #[test]
-fn beside_a_snapshot_in_the_making_no_more_is_applied_than_the_log_has_room_for() {
+fn entries_applied_during_a_snapshot_are_limited_by_the_log_space() {
     const VALUE: usize = 5_000;
     let mut bench = bench(Triggers { beside: 20 * VALUE as u64, ..NEVER }, 1);
     let value = "v".repeat(VALUE);
@@ -403,7 +403,7 @@ fn a_digest_is_of_the_state_after_its_slot_whatever_is_decided_behind_it() {
 }
 
 #[test]
-fn a_snapshot_that_the_manager_wants_is_made_though_none_is_due_unless_the_core_says_when() {
+fn a_requested_snapshot_is_taken_early_unless_the_core_schedules_snapshots() {
     for (triggers, made) in [(Triggers { entries: 1_000, bytes: 1 << 30, ..NEVER }, 1), (NEVER, 0)] {
         let mut bench = bench(triggers, 1024);
         bench.commit(entry(1, ORIGIN, 1, "SET a 1"));
@@ -417,7 +417,8 @@ fn a_snapshot_that_the_manager_wants_is_made_though_none_is_due_unless_the_core_
     }
 }
 
-/// The core takes nothing while a ring of its own is full, and its checkpoints may be close together (level 2, seed 5550044).
+/// The core consumes nothing while one of its own rings is full, and its checkpoints may be close together
+/// (level 2, seed 5550044).
 #[test]
 fn digests_wait_while_the_ring_to_the_replica_is_full() {
     let mut bench = bench(NEVER, 2);
@@ -437,7 +438,7 @@ fn digests_wait_while_the_ring_to_the_replica_is_full() {
 }
 
 #[test]
-fn a_large_digest_is_made_by_and_by_unless_the_next_is_asked_for() {
+fn a_large_digest_is_paced_unless_the_next_is_requested() {
     for pressed in [false, true] {
         let mut bench = bench_of(Options { bucket_bits: 12, ..OPTIONS }, NEVER, 1024);
         for slot in 1..=1000 {
@@ -469,7 +470,7 @@ fn a_large_digest_is_made_by_and_by_unless_the_next_is_asked_for() {
     }
 }
 
-/// Nobody's commands take effect before a quorum has it.
+/// No command takes effect until a quorum has this digest.
 #[test]
 fn the_digest_that_an_epoch_begins_with_is_made_at_once() {
     for ends_epoch in [false, true] {
@@ -485,9 +486,9 @@ fn the_digest_that_an_epoch_begins_with_is_made_at_once() {
     }
 }
 
-/// What is deleted takes memory until it is dropped.
+/// Deleted data uses memory until it is reclaimed.
 #[test]
-fn whoever_makes_and_deletes_without_end_does_not_run_ahead_of_the_dropping() {
+fn reclaiming_keeps_up_with_a_client_that_creates_and_deletes_in_a_loop() {
     let (mut bench, mut slot) = (bench(NEVER, 64), 0);
     let fields: String = (0..10_000).map(|field| format!(" {field} v")).collect();
     for _ in 0..100 {
@@ -502,9 +503,10 @@ fn whoever_makes_and_deletes_without_end_does_not_run_ahead_of_the_dropping() {
     assert!(left.is_some_and(|turns| turns < 20), "{left:?} turns");
 }
 
-/// All nodes of a group save the same state after the same slot, perhaps on one machine: in one go that kept their clients waiting for seconds.
+/// All nodes of a group save the same state after the same slot, possibly on one machine. Doing that in one
+/// step would block their clients for seconds.
 #[test]
-fn a_large_state_is_saved_little_by_little_and_faster_where_much_is_applied() {
+fn a_large_snapshot_is_paced_and_speeds_up_under_load() {
     const WITHIN: Duration = Duration::from_secs(4);
     let saved = |pauses: u32, entries: u64| {
         let triggers = Triggers { beside: 1 << 40, every: 4_000, within: WITHIN, ..NEVER };

@@ -1,6 +1,7 @@
-//! Runs the work that an entry has left (`StateMachine::has_work`), one step per turn.
+//! Runs the work that an entry has deferred (`StateMachine::has_work`), one step per turn.
 //!
-//! The group's entries, reads, snapshots and digests wait meanwhile. Other groups and the other agents of the thread go on.
+//! The group's entries, reads, snapshots and digests wait meanwhile. Other groups and the thread's other
+//! agents keep running.
 
 use super::HostedMachine;
 use super::hosted::Hosted;

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 type Task = Box<dyn FnOnce() + Send>;
 
-/// With the number of threads. A group has one job at a time, which limits the queue.
+/// The task queue and the number of threads. A group has one job at a time, which bounds the queue.
 static POOL: LazyLock<(Sender<Task>, usize)> = LazyLock::new(|| {
     let (sender, tasks) = unbounded::<Task>();
     let cores = affinity::spare_cores();
@@ -27,7 +27,7 @@ pub(super) fn count() -> usize {
     if crate::sync::env::is_simulated() { 0 } else { POOL.1 }
 }
 
-/// Without threads, it does the work at once.
+/// Runs `work` on the pool, or inline if there are no threads.
 pub(super) fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Receiver<T> {
     let (give, take) = bounded(1);
     let task: Task = Box::new(move || _ = give.send(work()));

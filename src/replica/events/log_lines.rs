@@ -1,6 +1,7 @@
-//! The event log: one line an event on stderr, as text or JSON, at a limited rate a kind.
+//! Writes the event log to stderr, one line per event, as text or JSON, rate-limited per kind of event.
 //!
-//! A thread of its own writes, so that a pipe that nobody reads stops neither the data plane nor the service plane.
+//! A dedicated thread does the writing, so a pipe that nobody reads blocks neither the data plane nor the
+//! admin endpoint.
 
 use super::{EventSink, Field, Severity, TimedEvent};
 use crossbeam::channel::{Receiver, Sender, after, bounded, never, select};
@@ -13,18 +14,18 @@ use std::sync::Mutex;
 use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime};
 
-/// Lines of one kind that may come at once.
+/// The most lines of one kind in a burst.
 const BURST: u64 = 20;
-/// After a burst, one line of a kind in this time.
+/// After a burst, one line of that kind is allowed per this interval.
 const PAUSE: Duration = Duration::from_millis(500);
 
 const RECENT_MAX: usize = 1000;
 
 static SEVERITY_MIN: Mutex<Severity> = Mutex::new(Severity::Info);
-/// The last events of this process, of every level.
+/// The most recent events of this process, of every severity.
 pub static RECENT: Mutex<VecDeque<TimedEvent>> = Mutex::new(VecDeque::new());
 
-/// Takes `log_lines.severity`.
+/// Applies the setting `log_lines.level`.
 pub fn set_severity_min(name: &str) {
     *lock(&SEVERITY_MIN) =
         [Severity::Warn, Severity::Error].into_iter().find(|it| it.name() == name).unwrap_or(Severity::Info);
@@ -47,14 +48,15 @@ pub enum LogFormat {
     /// `time level event key=value ...`
     #[default]
     Text,
-    /// One JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
 /// The thread that writes lines.
 pub struct LogLines {
     thread: JoinHandle<()>,
-    /// Dropped to end the thread: not every sink's owner is gone when a node ends (the executor of the service plane is not).
+    /// Dropped to stop the thread. Some sinks outlive the node, such as the one in the admin endpoint's
+    /// executor.
     end: Sender<()>,
 }
 
@@ -70,19 +72,21 @@ impl LogLines {
         Ok((sink, LogLines { thread, end }))
     }
 
-    /// Ends the thread, which first writes what was handed in before.
+    /// Stops the thread after it has written the queued events.
     pub fn join(self) {
         drop(self.end);
-        // The thread has no state that a panic could have left for us.
+        // A panic in the thread leaves no state to clean up.
         let _ = self.thread.join();
     }
 }
 
 fn write_all(receiver: &Receiver<TimedEvent>, ended: &Receiver<()>, mut writer: Writer, out: &mut dyn Write) {
-    // One write a line, so that lines of several processes on one terminal do not mix. A closed stderr is nobody's error.
+    // One write per line, so that lines of several processes on one terminal do not mix. Errors from a closed
+    // stderr are ignored.
     let mut write = |text: String| drop(out.write_all(text.as_bytes()));
     loop {
-        // While lines are held back their number is told after a pause, even when no event comes; otherwise the thread sleeps.
+        // While lines are suppressed, wake after a pause to report their count even if no event arrives.
+        // Otherwise sleep until the next event.
         let pause = if writer.holds_back() { after(PAUSE) } else { never() };
         select! {
             recv(receiver) -> timed => match timed {
@@ -97,14 +101,14 @@ fn write_all(receiver: &Receiver<TimedEvent>, ended: &Receiver<()>, mut writer: 
     write(writer.summary(SystemTime::now(), Duration::ZERO));
 }
 
-/// Makes lines and limits their rate.
+/// Formats lines and limits their rate.
 struct Writer {
     format: LogFormat,
     node: u8,
     kinds: SortedMap<&'static str, Rate>,
 }
 
-/// How many lines of a kind may still come.
+/// The token bucket of one kind of event.
 struct Rate {
     allowed: u64,
     refilled: SystemTime,
@@ -120,7 +124,7 @@ impl Writer {
         self.kinds.values().any(|rate| 0 < rate.held_back)
     }
 
-    /// The event's line, or nothing when its kind has used its allowance up.
+    /// Returns the event's line, or an empty string if its kind is over the rate limit.
     fn line(&mut self, timed: &TimedEvent) -> String {
         let fresh = || Rate { allowed: BURST, refilled: timed.at, held_back: 0 };
         let rate = self.kinds.entry(timed.event.kind()).or_insert_with(fresh);
@@ -148,7 +152,7 @@ impl Writer {
         self.render(timed.at, severity, kind, &fields)
     }
 
-    /// Tells how many lines were held back of kinds that have been quiet for `quiet`.
+    /// Reports how many lines were suppressed, for each kind that has been quiet for `quiet`.
     fn summary(&mut self, now: SystemTime, quiet: Duration) -> String {
         let mut due = Vec::new();
         for (kind, rate) in &mut self.kinds {
@@ -225,7 +229,7 @@ impl Writer {
 impl Rate {
     fn refill(&mut self, now: SystemTime) {
         let Ok(passed) = now.duration_since(self.refilled) else {
-            // The wall clock was set back: begin anew from there.
+            // The wall clock was set back, so restart from the new time.
             self.refilled = now;
             return;
         };
@@ -241,7 +245,7 @@ fn is_plain(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|b| b.is_ascii_graphic() && b != b'"' && b != b'=' && b != b'\\')
 }
 
-/// Coordinated universal time to the millisecond, as RFC 3339 writes it.
+/// Formats a time as RFC 3339 UTC with milliseconds.
 pub fn rfc3339(at: SystemTime) -> String {
     format!("{:.3}", jiff::Timestamp::try_from(at).unwrap_or(jiff::Timestamp::MAX))
 }

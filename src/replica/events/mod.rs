@@ -1,4 +1,5 @@
-//! What happens in a node, as values: [`Event`]. Agents hand them to an [`EventSink`], which never blocks; `log_lines` writes them.
+//! The [`Event`]s that a node logs. Agents pass them to an [`EventSink`], which never blocks, and `log_lines`
+//! writes them.
 
 pub mod log_lines;
 
@@ -9,10 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
-/// Most events that wait to be written. More are dropped and counted.
+/// The most events that may wait to be written. Further ones are dropped and counted.
 const WAITING_MAX: usize = 1024;
 
-/// Something that an operator wants to hear of. One line each.
+/// An event of interest to an operator. Each is logged as one line.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Event {
     /// The node is up.
@@ -25,24 +26,25 @@ pub enum Event {
         peers: String,
         /// The address of the admin endpoint.
         admin: String,
-        /// What the kernel offers the data plane.
+        /// The kernel features available to the data plane.
         kernel: String,
     },
-    /// The node goes down in order.
+    /// The node is shutting down gracefully.
     Stop {
         /// What requested the shutdown.
         why: Cow<'static, str>,
     },
-    /// The log was read back.
+    /// The log was recovered from disk.
     Recovered {
         /// The newest slot of the log.
         last: u64,
         /// The duration of the recovery.
         took: Duration,
-        /// What was wrong with the end that was cut, for it was not wholly written when the node died.
+        /// What was wrong with the end of the log, if it was truncated because a crash left it partly
+        /// written.
         torn: Option<String>,
     },
-    /// This node stands for election, or asks for another view: not one that only votes.
+    /// This node has become a candidate or requested a view change. A node that only votes does not log this.
     ElectionStarted {
         /// The term or view that the election is for.
         epoch_term: EpochTerm,
@@ -56,22 +58,22 @@ pub enum Event {
         /// The term or view that it leads.
         epoch_term: EpochTerm,
     },
-    /// There is no leader any more, as far as this node knows.
+    /// This node no longer knows of a leader.
     LeaderLost {
         /// The term or view in which the leader was lost.
         epoch_term: EpochTerm,
         /// The reason why there is no leader.
         cause: Cow<'static, str>,
-        /// It lets another lead of its own accord: nothing is wrong.
+        /// Whether the leader handed over voluntarily, so nothing is wrong.
         in_order: bool,
     },
-    /// Other members, or others of their keys, are in force.
+    /// The members or their keys have changed.
     MembersChanged {
         /// The epoch that is now in force.
         epoch: u64,
         /// The members' ids, as text.
         nodes: String,
-        /// How many of them may lie.
+        /// How many of the members may be Byzantine.
         faulty: u8,
     },
     /// A link is up.
@@ -88,23 +90,23 @@ pub enum Event {
         /// The reason why the link closed.
         why: Cow<'static, str>,
     },
-    /// A snapshot of the own store is durable.
+    /// A snapshot of the local store is durable.
     Snapshotted {
         /// The last slot that the snapshot includes.
         slot: u64,
         /// The snapshot's size, in bytes.
         bytes: u64,
-        /// From its first byte to its durability.
+        /// The time from the first byte until the snapshot was durable.
         took: Duration,
     },
-    /// A leader's snapshot is durable and goes to the store.
+    /// A snapshot from the leader is durable and is being loaded into the store.
     SnapshotInstalled {
         /// The last slot that the snapshot includes.
         slot: u64,
         /// The snapshot's size, in bytes.
         bytes: u64,
     },
-    /// A snapshot came to nothing; the node goes on.
+    /// A snapshot has failed. The node keeps running.
     SnapshotFailed {
         /// The last slot that the snapshot includes.
         slot: u64,
@@ -133,9 +135,9 @@ pub enum Event {
         /// The name of the check.
         check: &'static str,
     },
-    /// It serves reads again.
+    /// This replica serves reads again.
     Unfenced,
-    /// The differing ranges have arrived and are verified.
+    /// The ranges of the state that differed have been fetched and verified.
     StateRepaired {
         /// The slot of the repaired state.
         slot: u64,
@@ -151,7 +153,7 @@ pub enum Event {
         /// The slot at which the states were compared.
         slot: u64,
     },
-    /// An agent or a core has kept others waiting.
+    /// An agent or a core has blocked its thread for too long.
     Stall {
         /// The name of the agent or core.
         agent: Cow<'static, str>,
@@ -165,7 +167,7 @@ pub enum Event {
         /// A description of the failure.
         why: String,
     },
-    /// The disk of the log has space again: writes are taken.
+    /// The log's disk has space again, so writes are accepted.
     DiskRoom,
     /// The cluster's feature level has risen.
     FeatureLevel {
@@ -181,11 +183,11 @@ pub enum Event {
         /// The number of their groups.
         groups: u64,
     },
-    /// There is proof that a replica lies: it is no longer followed as a primary.
+    /// A replica is proven Byzantine, and is no longer followed as a primary.
     ProvenFault {
         /// The id of the faulty replica.
         peer: u8,
-        /// Of what, in a word.
+        /// The kind of fault, in one word.
         kind: Cow<'static, str>,
     },
     /// Fault detection has a new suspicion, or a new cause for one.
@@ -202,7 +204,7 @@ pub enum Event {
         /// The node, link, worker or client.
         subject: String,
     },
-    /// Somebody was turned away: a peer with a wrong key, a client over a limit.
+    /// A connection or request was refused, such as a peer with a wrong key or a client over a limit.
     Refused {
         /// The peer or client that was refused.
         who: String,
@@ -213,24 +215,24 @@ pub enum Event {
     Healing {
         /// The cause or the action.
         name: String,
-        /// The same in a sentence.
+        /// A one-sentence description.
         what: String,
     },
-    /// The network is partitioned, or this node is cut off from a quorum.
+    /// The network is split, or this node is cut off from a quorum.
     NetworkSplit {
         /// The sides, the cut links and the unreachable members.
         what: String,
     },
-    /// That has ended.
+    /// The network split has ended.
     Reconnected,
-    /// A person is needed.
+    /// An operator must intervene.
     Alert {
         /// The kind of alert.
         name: String,
         /// What has happened, and what to do.
         what: String,
     },
-    /// Something that works, but not as wished.
+    /// A problem that does not stop the node.
     Warning {
         /// The text of the warning.
         what: String,
@@ -256,7 +258,7 @@ pub enum Severity {
 }
 
 impl Severity {
-    /// As it stands in a line.
+    /// The name used in log lines.
     pub fn name(self) -> &'static str {
         match self {
             Severity::Info => "info",
@@ -266,7 +268,7 @@ impl Severity {
     }
 }
 
-/// A part of an event.
+/// The value of one field of an event.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Field<'e> {
     /// An integer.
@@ -298,7 +300,7 @@ impl<'e> From<&'e str> for Field<'e> {
     }
 }
 
-/// The epoch stands in a line once there is another than the first.
+/// The `term` field, followed by the `epoch` field unless the epoch is 0.
 fn term_fields<'e>(epoch_term: &EpochTerm) -> impl Iterator<Item = (&'static str, Field<'e>)> + use<'e> {
     let EpochTerm { epoch, term } = *epoch_term;
     let epoch = (epoch != 0).then_some(("epoch", epoch.into()));
@@ -314,7 +316,7 @@ fn texts<'e, const N: usize>(all: [(&'static str, &'e str); N]) -> Vec<(&'static
 }
 
 impl Event {
-    /// The event's name in a line; the rate of lines is limited by it.
+    /// The event's name in a log line. Lines are rate-limited per name.
     pub fn kind(&self) -> &'static str {
         match self {
             Event::Start { .. } => "start",
@@ -354,7 +356,6 @@ impl Event {
         }
     }
 
-    /// Returns the event's severity.
     pub fn severity(&self) -> Severity {
         match self {
             Event::SnapshotFailed { .. } | Event::DiskError { .. } | Event::ProvenFault { .. } => {
@@ -372,7 +373,7 @@ impl Event {
         }
     }
 
-    /// Its parts, in the order of the line.
+    /// The event's fields, in the order in which they are logged.
     pub fn fields(&self) -> Vec<(&'static str, Field<'_>)> {
         match self {
             Event::Start { version, clients, peers, admin, kernel } => vec![
@@ -449,13 +450,11 @@ impl Event {
 /// An event and when it happened.
 #[derive(Clone, PartialEq, Debug)]
 pub struct TimedEvent {
-    /// The wall-clock time of the event.
     pub at: SystemTime,
-    /// The event that occurred.
     pub event: Event,
 }
 
-/// Where events are handed in, from any thread. Never blocks: when the writer is behind, events are dropped and counted.
+/// Accepts events from any thread. Never blocks: if the writer falls behind, events are dropped and counted.
 #[derive(Clone)]
 pub struct EventSink {
     sender: Sender<TimedEvent>,
@@ -463,13 +462,13 @@ pub struct EventSink {
 }
 
 impl EventSink {
-    /// A sink, and the end where the events come out.
+    /// Returns a sink and the receiver of its events.
     pub fn new() -> (EventSink, Receiver<TimedEvent>) {
         let (sender, receiver) = bounded(WAITING_MAX);
         (EventSink { sender, dropped: Arc::default() }, receiver)
     }
 
-    /// Hands an event in. For rare events: it reads the clock and may wake the writer.
+    /// Queues an event. Meant for rare events, because it reads the clock and may wake the writer.
     pub fn emit(&self, event: Event) {
         let timed = TimedEvent { at: SystemTime::now(), event };
         if let Err(TrySendError::Full(_)) = self.sender.try_send(timed) {

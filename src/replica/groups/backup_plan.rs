@@ -4,7 +4,8 @@ use quorate_catalog::Catalog;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
-/// What the operator has asked for. The catalog holds it as JSON, so it has no secret, and fields may be added but never change.
+/// The operator's backup settings. The catalog stores them as JSON, so they must contain no secrets, and
+/// fields may be added but never changed.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Plan {
@@ -14,7 +15,7 @@ pub struct Plan {
     pub credentials_file: Option<PathBuf>,
     /// The public keys that everything is encrypted to.
     pub recipients: Vec<String>,
-    /// When this destination and these keys were set. What the nodes have shipped counts from then on.
+    /// When this destination and these keys were set. Only data shipped since then counts.
     pub since_ms: u64,
     /// How far back a restore can go.
     pub retention_ms: u64,
@@ -33,7 +34,7 @@ impl Plan {
     }
 }
 
-/// What is left of a continuous backup that was stopped. Each node keeps it as JSON in `backup.stopped`.
+/// The record of a continuous backup that was stopped. Each node keeps it as JSON in `backup.stopped`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Stopped {
@@ -41,7 +42,7 @@ pub struct Stopped {
     pub at_ms: u64,
     /// The newest moment that can be restored, if any.
     pub restorable_ms: Option<u64>,
-    /// Its retention time. The warning lasts that long.
+    /// The backup's retention time. The warning that it has stopped lasts this long.
     pub retention_ms: u64,
 }
 
@@ -49,11 +50,11 @@ pub struct Stopped {
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Status {
-    /// `None` while it is off.
+    /// `None` while the backup is off.
     pub plan: Option<Plan>,
     /// The newest moment that can be restored. `None` until every group has its first checkpoint.
     pub restorable_ms: Option<u64>,
-    /// The time since then, or since the backup was started.
+    /// The time since `restorable_ms`, or else since the backup was started.
     pub age_ms: u64,
     /// The newest spans within the retention time that cannot be restored, oldest first.
     pub gaps: Vec<[u64; 2]>,
@@ -63,25 +64,28 @@ pub struct Status {
     pub unshipped_bytes: u64,
     /// The groups that wait for a checkpoint from this node.
     pub checkpoints_due: usize,
-    /// What this node has sent since it started.
+    /// The bytes of log that this node has sent since it started.
     pub sent_log_bytes: u64,
-    /// The same of checkpoints.
+    /// The bytes of checkpoints that this node has sent since it started.
     pub sent_checkpoint_bytes: u64,
-    /// Its attempts that have failed.
+    /// The number of this node's failed attempts.
     pub failures: u64,
-    /// Set while it is off, if it has run before.
+    /// Set while the backup is off, if it has run before.
     pub stopped: Option<Stopped>,
-    /// The plan that it had then.
+    /// The plan of the stopped backup.
     pub stopped_plan: Option<Plan>,
-    /// The group that keeps `restorable_ms` from advancing, once that is late.
+    /// The group that keeps `restorable_ms` from advancing, once it is overdue.
     pub held_back_by: Option<NamedGroup>,
-    /// The destination has lost objects of that group, and its new checkpoint is not complete yet.
+    /// Whether the destination has lost objects of the group in `held_back_by`, and its new checkpoint is not
+    /// complete yet.
     pub has_lost_objects: bool,
-    /// This node does not know what the destination holds: the marker is gone, or the comparison is overdue.
+    /// Whether this node does not know what the destination holds, because the marker is gone or the
+    /// comparison is overdue.
     pub is_unverified: bool,
-    /// This node has yet to compare its records with the destination, as it was asked to.
+    /// Whether a requested comparison of this node's records with the destination is still pending.
     pub is_comparing: bool,
-    /// Eventual classes have only checkpoints, so each has a time of its own.
+    /// The restorable time of each eventual class. These classes have only checkpoints, so their times
+    /// differ.
     pub class_times: Vec<EventualClass>,
     /// This node's clock.
     pub now_ms: u64,
@@ -91,7 +95,6 @@ pub struct Status {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NamedGroup {
-    /// Its id.
     pub group: u32,
     /// Empty if the group was dropped.
     pub class: String,
@@ -110,9 +113,9 @@ impl std::fmt::Display for NamedGroup {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EventualClass {
-    /// Its name.
     pub class: String,
-    /// Its checkpoints have every write that had reached their nodes by then. `None` before the first.
+    /// The checkpoints contain every write that had reached their nodes by this time. `None` before the first
+    /// checkpoint.
     pub restorable_ms: Option<u64>,
 }
 

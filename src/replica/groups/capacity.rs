@@ -1,10 +1,10 @@
-//! [`Capacity`]: what a node's classes take and what is left, so that an operation that will not fit is refused before it begins.
+//! [`Capacity`]: the disk and memory that a node's classes use and what is left, so that an operation that will not fit is refused before it begins.
 
 use super::Directory;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A copy passes through the log, which keeps its size, usually up to this.
+/// A copy passes through the log, which usually grows by up to this much and does not shrink again.
 const LOG_BYTES_MAX: u64 = 256 << 20;
 
 /// The field `capacity` of `/statusz`.
@@ -22,7 +22,7 @@ pub struct Capacity {
 #[serde(default)]
 pub struct Share {
     pub bytes: u64,
-    /// The part that cannot be cold.
+    /// The part that must stay in memory.
     pub ram_bytes: u64,
 }
 
@@ -45,7 +45,7 @@ impl Capacity {
         self.classes.get(class).copied().unwrap_or_default()
     }
 
-    /// Why a further copy of this size does not fit.
+    /// Returns why another copy of this size would not fit, or `None` if it would.
     pub fn lack_for(&self, copy: Share) -> Option<String> {
         let disk = ("disk space", copy.bytes + copy.bytes.min(LOG_BYTES_MAX), self.disk_available_bytes);
         let ram = ("memory (store.ram_bytes)", copy.ram_bytes, Some(self.ram_available_bytes));
@@ -57,14 +57,16 @@ impl Capacity {
 }
 
 impl Directory {
-    /// Whether a snapshot can stand for entries of the log. A witness has none, and a region's log has other slots than the state.
+    /// Whether a snapshot can replace log entries. A witness has no state, and a region's log numbers its
+    /// slots differently from the state.
     pub fn may_take_snapshot(&self, group: &super::Group) -> bool {
         !group.class.protocol.capabilities().needs_regions()
             && !self.is_witness()
             && !group.placement.goal().witnesses.contains(self.config().node.id)
     }
 
-    /// Whether this node's only trouble is a short disk, and so many others are short that none could take its place.
+    /// Whether this node's only problem is low disk space, and so many other nodes are low too that none
+    /// could replace it.
     pub fn shares_full_disk(&self) -> bool {
         let (storage, groups) = (self.storage(), self.latest());
         storage.disk.is_short()

@@ -26,7 +26,7 @@ impl Marker {
         assert_eq!(out.len(), MARKER_BYTES);
         out.into()
     }
-    /// What replicas wait for.
+    /// The hash of the marker's batch, which replicas wait for.
     pub fn hash(&self) -> Digest {
         Digest::of(&self.batch())
     }
@@ -46,15 +46,16 @@ pub struct Captures(Arc<Mutex<Vec<Waiting>>>);
 
 pub(crate) struct Waiting {
     pub(crate) marker_hash: Digest,
-    /// Only a log entry counts. Otherwise a faulty member that knows the marker could send it to a lagging replica as a local read.
+    /// Whether the marker counts only as a log entry. Otherwise a faulty member that knows the marker could
+    /// send it to a lagging replica as a local read.
     pub(crate) needs_entry: bool,
-    /// It ends when another backup wants the group.
+    /// Whether this capture is cancelled when another backup wants the group.
     pub(crate) yields: bool,
     pub(crate) outlet: Outlet,
     reader: Weak<()>,
 }
 
-/// Where a capture goes, and the value that did not fit there.
+/// A capture's channel, and the value that did not fit into it.
 pub(crate) enum Outlet {
     Backup(SyncSender<CaptureItem>, Option<CaptureItem>),
     Copy(SyncSender<CopyStep>, Option<CopyStep>, Box<CopyOrder>),
@@ -89,7 +90,7 @@ impl Captures {
     pub fn arm(&self, marker_hash: Digest, needs_entry: bool) -> Capture {
         self.arm_backup(marker_hash, needs_entry, false)
     }
-    /// The same for the continuous backup, which gives way to an operator's.
+    /// Like `arm`, for the continuous backup, which gives way to an operator's backup.
     pub fn arm_yielding(&self, marker_hash: Digest, needs_entry: bool) -> Capture {
         self.arm_backup(marker_hash, needs_entry, true)
     }
@@ -104,7 +105,7 @@ impl Captures {
         });
         Capture { items, _reader: reader }
     }
-    /// The same for a resize, which has one copy of a group.
+    /// Like `arm`, for a resize, which makes at most one copy of a group.
     pub fn arm_copy(&self, marker_hash: Digest, order: CopyOrder) -> Capture<CopyStep> {
         let ((sender, items), reader) = (sync_channel(CHUNKS_MAX), Arc::new(()));
         let outlet = Outlet::Copy(sender, None, Box::new(order));

@@ -1,12 +1,17 @@
 //! The shared state of a node's compaction, which erases deleted and overwritten data from all its files.
 //!
-//! Each shard's replica agent drives it once a period, with markers in the groups' logs (`wire::compaction`):
+//! Each shard's replica agent advances it once per period by submitting marker entries to the groups' logs
+//! (`wire::compaction`):
 //!
-//! 1. A group is purged until its store finds nothing left of what was deleted before. That store has then caught up too.
-//! 2. It takes snapshots until the oldest that is kept is newer than that, and the log's floor has passed the entries of that time.
-//! 3. The log erases its files. The snapshot manager collects every segment with garbage, and removes the files that no replica needs.
+//! 1. A group is purged until its store finds no remains of earlier deletions. That store has then also
+//!    caught up.
+//! 2. The group takes snapshots until the oldest retained one is newer than the purge, and the log's
+//!    compaction point has passed the entries of that time.
+//! 3. The log erases its files. The snapshot manager collects every segment with garbage, and removes the
+//!    files that no replica needs.
 //!
-//! The queue of writes rewrites its file meanwhile. Whatever may still hold deleted data is reported as [`Kept`].
+//! Meanwhile the queue of deferred writes rewrites its file. Any file that may still hold deleted data is
+//! reported as [`Kept`].
 
 use crate::sync::bell::Bell;
 use crate::sync::env::{Receiver, Sender, channel};
@@ -16,22 +21,22 @@ use std::fmt::Display;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-/// A compaction is abandoned after so many periods in which nobody has asked for its progress.
+/// A compaction is abandoned after this many periods in which nobody has asked for its progress.
 const PERIODS_MAX: u64 = 60;
-/// The most files that a node names.
+/// The most files that a node reports as kept.
 const KEPT_MAX: usize = 100;
 
-/// How far one replica has come. A step is done if its number is that of the compaction.
+/// One replica's progress. A step is done if its counter equals the compaction's number.
 #[derive(Clone, Debug, Default)]
 pub struct Steps {
     /// The sequence number of the first marker of the compaction in progress.
     pub first_marker: SharedCounter,
-    /// The store has applied one of them, or the replica is a witness.
+    /// The store has applied one of the compaction's markers, or the replica is a witness.
     pub begun: SharedCounter,
-    /// 1 if the store had large collections then.
+    /// 1 if the store had large collections when the compaction began.
     pub has_pages: SharedCounter,
-    /// A purge waits for a damaged page, and so does every later entry. So an only replica has its values verified first, and is not
-    /// purged if one is damaged.
+    /// A damaged page would block a purge and every later entry. So a group's only replica has its values
+    /// verified first, and is not purged if one is damaged.
     pub wants_check: SharedCounter,
     pub checked: SharedCounter,
     pub damaged: SharedCounter,
@@ -40,7 +45,7 @@ pub struct Steps {
     /// What the store waited for after the last purge.
     pub awaited: Arc<Mutex<Option<&'static str>>>,
     pub purged: SharedCounter,
-    /// The slot from which snapshots hold nothing old.
+    /// The first slot whose snapshots contain no deleted data.
     pub clean_from: SharedCounter,
     pub saved: SharedCounter,
     /// 1 while the store writes a snapshot.
@@ -54,22 +59,22 @@ pub struct Shard {
     pub bell: Bell,
     /// The number of dropped groups that the store has yet to free.
     pub dropped: SharedCounter,
-    /// All its groups are saved.
+    /// All groups of the shard have taken their snapshots.
     pub saved: SharedCounter,
     pub collected: SharedCounter,
     pub done: SharedCounter,
-    /// The groups that it waits for, as of the last period.
+    /// The groups that the shard was waiting for in the last period.
     pub waiting: Mutex<Vec<GroupId>>,
-    /// Why the snapshot manager's last attempt has failed.
+    /// Why the snapshot manager's last attempt failed.
     pub failure: Mutex<Option<String>>,
 }
 
-/// The part of the thread that stores queued writes.
+/// The compaction state of the thread that stores queued writes.
 #[derive(Default)]
 pub struct QueuedWrites {
-    /// An embedded node has no such thread.
+    /// `None` in an embedded node, which has no such thread.
     requests: Mutex<Option<Sender<()>>>,
-    /// The sequence of the next write, and that of the oldest without a result.
+    /// The sequence numbers of the next write and of the oldest write without a result.
     pub next: SharedCounter,
     pub oldest: SharedCounter,
     pub erased: SharedCounter,
@@ -88,7 +93,7 @@ impl QueuedWrites {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Kept {
     pub path: PathBuf,
-    /// The cause and the cure.
+    /// The cause, and how to fix it.
     pub why: String,
 }
 
@@ -114,7 +119,7 @@ impl Compaction {
         Compaction { number, periods_left, is_partial, shards, queue, kept }
     }
 
-    /// Replaces the compaction in progress. With `is_partial`, some member is down.
+    /// Begins a compaction, replacing any in progress. `is_partial` means that some member is down.
     pub fn begin(&self, is_partial: bool) {
         let mut kept = lock(&self.kept);
         kept.clear();
@@ -134,7 +139,7 @@ impl Compaction {
     pub fn number(&self) -> u64 {
         self.number.get()
     }
-    /// That number, while the shard works on it.
+    /// The number of the compaction that the shard is working on, if any.
     pub fn running(&self, shard: u8) -> Option<u64> {
         let is_running = 0 < self.periods_left.get() && self.shard(shard).done.get() < self.number();
         is_running.then(|| self.number())
@@ -142,7 +147,7 @@ impl Compaction {
     pub fn is_partial(&self) -> bool {
         self.is_partial.get() != 0
     }
-    /// Whether it has ended. It has succeeded only if nothing is `kept`.
+    /// Whether the compaction has ended. It has succeeded only if `kept` is empty.
     pub fn is_done(&self) -> bool {
         self.shards.iter().all(|shard| shard.done.get() == self.number())
             && (self.queue.erased.get() == self.number() || lock(&self.queue.requests).is_none())
@@ -154,7 +159,8 @@ impl Compaction {
         self.shards.iter().flat_map(|shard| lock(&shard.waiting).clone()).collect()
     }
 
-    /// Call it before the step that has found them is marked as done.
+    /// Records files that may still hold deleted data. Must be called before the step that found them is
+    /// marked as done.
     pub fn keep(&self, number: u64, files: impl IntoIterator<Item = Kept>) {
         let mut kept = lock(&self.kept);
         for file in files {

@@ -9,7 +9,7 @@ pub struct Copying {
     /// The first new group, which identifies the resize.
     pub resize: u32,
     pub bytes: u64,
-    /// Of the first pass.
+    /// The progress of the first pass.
     pub percent: u8,
     /// The completed passes, and how long the last one took.
     pub rounds: u64,
@@ -22,7 +22,7 @@ pub struct Copying {
 #[derive(Serialize, Deserialize)]
 pub struct Report {
     pub node: u8,
-    /// Whether its front ends have paused, and have no command of the class in flight.
+    /// Whether the node's front ends have paused and have no command of the class in flight.
     pub has_paused: bool,
     pub copies: Vec<Copying>,
 }

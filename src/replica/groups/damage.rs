@@ -1,7 +1,8 @@
-//! [`Damage`]: what a node has found wrong with its files, and the replicas that wait for their repair.
+//! [`Damage`]: the corruption that a node has found in its files, and the replicas that wait for repair.
 //!
-//! A replica that lacks a part of its log or its snapshot is *suspended*. It neither votes nor answers, so it cannot deny what it once
-//! had. `snapshots::restore` fetches what it lacks, and the node then starts again.
+//! A replica that lacks part of its log or its snapshot is *suspended*. It neither votes nor answers, so it
+//! cannot contradict what it acknowledged earlier. `snapshots::restore` fetches the missing data, and the
+//! node then restarts.
 
 use crate::sync::env;
 use crossbeam::channel::{Receiver, Sender, bounded};
@@ -19,31 +20,33 @@ const RECENT_SECONDS: u64 = 3600;
 #[derive(Default)]
 pub struct Lack {
     pub bodies: Vec<MissingBody>,
-    /// A peer's snapshot would do instead, if it has this slot and those of the bodies. An eventual replica begins anew at this slot.
+    /// A peer's snapshot can be used instead if it covers this slot and the slots of `bodies`. An eventual
+    /// replica restarts empty at this slot.
     pub snapshot_from: Option<Slot>,
-    /// Its own snapshots that could not be loaded, the newest first.
+    /// The local snapshots that could not be loaded, newest first.
     pub unusable: Vec<(Slot, PathBuf)>,
-    /// For the operator.
+    /// A description for the operator.
     pub what: String,
     /// The node has deleted the replica's snapshots itself, for lack of space.
     pub is_discarded: bool,
-    /// It has arrived.
+    /// Nonzero once the missing data has arrived.
     pub is_repaired: SharedCounter,
 }
 
 pub struct Damage {
-    /// Carries the request to stop in order, and to start again.
+    /// Carries requests for a graceful restart.
     pub restarts: (Sender<()>, Receiver<()>),
     suspended: Mutex<SortedMap<GroupId, Arc<Lack>>>,
     /// What recovery has found, until it is reported.
     pub findings: Mutex<Vec<String>>,
     logs: Mutex<SortedMap<u8, Arc<Health>>>,
-    /// The next three last through the restart that ends a repair, which may come before anyone has read them.
+    /// This counter and the next two survive the restart that ends a repair, which may happen before anyone
+    /// has read them.
     pub found: SharedCounter,
     /// The Unix time of the last finding in seconds, or 0.
     found_at: SharedCounter,
     pub repaired: SharedCounter,
-    /// Without those of the logs.
+    /// Excludes the bytes scrubbed in the logs.
     pub scrubbed_bytes: SharedCounter,
 }
 
@@ -87,7 +90,7 @@ impl Damage {
         lock(&self.suspended).contains_key(&group)
     }
 
-    /// It continues "the disk is".
+    /// Describes the suspended replicas, as a phrase that follows "the disk is".
     pub fn summary(&self) -> Option<String> {
         let suspended = lock(&self.suspended);
         let (group, lack) = suspended.first_key_value()?;
@@ -105,7 +108,7 @@ impl Damage {
         lock(&self.logs).values().cloned().collect()
     }
 
-    /// The damage for which a running log has stopped.
+    /// The damage that has stopped a running log, if any.
     pub fn of_logs(&self) -> Option<String> {
         lock(&self.logs).values().find_map(|health| lock(&health.damage).clone())
     }
@@ -131,7 +134,8 @@ impl Damage {
         ] {
             to.counter(name, help, &[], value);
         }
-        // A counter shows no increase if its first sample has the finding already.
+        // A gauge is needed too, because a counter shows no increase if its first sample already includes the
+        // finding.
         let help = "1 for an hour after the node has found a damaged file or value.";
         to.gauge("quorate_disk_damage_recent", help, &[], f64::from(u8::from(self.is_recent())));
         let help = "Replicas that wait for the repair of their files.";

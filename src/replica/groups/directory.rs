@@ -1,7 +1,7 @@
 //! [`Directory`]: the newest catalog that a node has accepted, shared by all its threads.
 //!
-//! A catalog that would delete an eventual replica is *withheld* until that replica has handed over its writes. It is not logged before,
-//! so a restart keeps the replica too.
+//! A catalog that would delete an eventual replica is *withheld* until that replica has handed over its
+//! writes. The catalog is not logged until then, so the replica also survives a restart.
 
 use super::Group;
 use super::compaction::Compaction;
@@ -33,7 +33,6 @@ const GROUPS_WITH_METRICS: usize = 32;
 
 /// One version of the catalog, with its active groups.
 pub struct Groups {
-    /// The catalog.
     pub catalog: Arc<Catalog>,
     /// Every active group, whether this node is a member or not.
     pub all: BTreeMap<GroupId, Arc<Group>>,
@@ -64,7 +63,8 @@ impl Groups {
             group.class.protocol.capabilities().is_eventual() && !canary::on(Canary::FormerReplicaDeleted)
         })
     }
-    /// Those whose replica `next` would delete although the class stays, each with the hosts that it has then.
+    /// The groups of `with_local_writes` whose replica `next` would delete although the class stays, each
+    /// with its hosts in `next`.
     pub(crate) fn departures<'a>(
         &'a self,
         next: &'a Catalog,
@@ -88,7 +88,7 @@ impl Groups {
 /// Why a node does not accept a catalog.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Rejection {
-    /// It names another cluster.
+    /// The catalog names another cluster.
     #[error("the catalog belongs to another cluster")]
     OtherCluster,
     /// The node has no key to check the signature with.
@@ -101,7 +101,7 @@ pub enum Rejection {
         "the change needs the signature of the key in `cluster.operator`; make it with `quorate ctl groups`"
     )]
     Unsigned,
-    /// It redefines groups that exist or existed.
+    /// The catalog redefines groups that exist or existed.
     #[error("the catalog contradicts this node's version {0}: it redefines an existing or dropped group")]
     Conflict(u64),
 }
@@ -144,7 +144,7 @@ impl Directory {
         Directory::with_front_ends(config, sizes, certificate, 1)
     }
 
-    /// The same for a node with this many front ends for each shard.
+    /// Like `new`, with this many front ends per shard.
     pub fn with_front_ends(
         config: &Resolved,
         sizes: &Sizes,
@@ -197,7 +197,6 @@ impl Directory {
         &self.0.compaction
     }
 
-    /// The node's configuration.
     pub fn config(&self) -> &Resolved {
         &self.0.config
     }
@@ -239,7 +238,8 @@ impl Directory {
     pub fn shard_of(&self, group: GroupId) -> u8 {
         self.0.routes.latest().front_ends.shard_map().of(group)
     }
-    /// The number of shards that may have groups. It fails if the node runs fewer, and then the node follows no further catalog.
+    /// The number of shards that may have groups. Fails if the node runs fewer, in which case it adopts no
+    /// further catalog.
     pub fn shards_used(&self) -> Result<u8, String> {
         match (self.0.shards_used.load(Ordering::Acquire), self.0.config.cluster.shards) {
             (used, own) if own < used => Err(format!(
@@ -264,7 +264,7 @@ impl Directory {
     pub fn news(&self, seen: &mut u64) -> Option<Arc<Groups>> {
         self.0.groups.news(seen)
     }
-    /// The same for front ends. A version appears here only after `latest` has it.
+    /// The routes for the front ends. A version appears here only after `latest` has it.
     pub fn routes(&self) -> Latest<Routes> {
         self.0.routes.clone()
     }
@@ -302,12 +302,14 @@ impl Directory {
         Some(self.latest().catalog.operator_after(known))
     }
 
-    /// Checks a catalog from group 1, a peer or the operator, and adopts it if it is newer. Returns whether it was.
+    /// Checks a catalog from group 1, a peer or the operator, and adopts it if it is newer. Returns whether
+    /// it was adopted.
     pub fn offer(&self, catalog: Catalog) -> Result<bool, Rejection> {
         let _changing = lock(&self.0.changing);
         let current = self.latest();
         if catalog.version <= current.catalog.version {
-            // No unsigned version follows a signed one, so this node's was forged. The operator must hear of that.
+            // An unsigned version never follows a signed one, so this node's version was forged. Report that
+            // to the operator.
             let is_forked =
                 catalog.signature.is_some() && current.catalog.signature.is_none() && 0 < catalog.version;
             return if is_forked { Err(Rejection::Conflict(current.catalog.version)) } else { Ok(false) };
@@ -362,7 +364,8 @@ impl Directory {
             || self.latest().with_local_writes().next().is_some()
     }
 
-    /// Records that the next shard builds its replicas from the returned groups. `stale` are its groups with records of an earlier replica.
+    /// Records that the next shard builds its replicas from the returned groups. `stale` are the shard's
+    /// groups whose log has records of an earlier replica.
     pub fn recover_shard(&self, stale: &SortedSet<GroupId>, level: u64) -> Arc<Groups> {
         let _changing = lock(&self.0.changing);
         self.0.level_at_start.set(level);
@@ -437,7 +440,8 @@ impl Directory {
     }
 }
 
-/// Makes the groups of a catalog, and reuses those that have not changed. The first `recovered` shards have replicas.
+/// Builds the groups of a catalog, reusing those that have not changed. The first `recovered` shards have
+/// replicas.
 fn build(
     catalog: Arc<Catalog>,
     (previous, front_ends): (Option<(&Groups, &Routes)>, FrontEnds),

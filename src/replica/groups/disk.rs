@@ -1,10 +1,12 @@
-//! [`Disk`]: keeps a reserve on the data directory's file system, so that a full node can still delete data and take a checkpoint.
+//! [`Disk`]: keeps a reserve on the data directory's file system, so that a full node can still delete data and take a snapshot.
 //!
-//! A disk is *short* while less than the reserve is free. Each log then creates at most one more file, and batches that add data are refused. The
-//! *ballast* is a file that holds a part of the reserve against other programs, and is deleted when they have taken the rest.
+//! A disk is *short* while less than the reserve is free. Each log then creates at most one more file, and
+//! batches that add data are refused. The *ballast* is a file that protects part of the reserve from other
+//! programs, and is deleted when they have used up the rest.
 //!
-//! Values that only the log has are a *debt*: the next checkpoint stores them again, and only then is the log free for deletions. So the
-//! disk is also short when further writes would leave too little for that.
+//! Values that exist only in the log are a *debt*: the next snapshot writes them again, and only then can
+//! that log space be reused for deletions. So the disk is also short when further writes would leave too
+//! little space for that snapshot.
 
 use quorate_core::base::SharedCounter;
 use quorate_core::limits::{BATCH_BYTES_MAX, MIB};
@@ -15,15 +17,16 @@ use std::io;
 use std::path::Path;
 
 const BALLAST: &str = "ballast";
-/// The reserve is one part in so many of the file system, up to `SHARE_BYTES_MAX`.
+/// The reserve is the file system's size divided by this, up to `SHARE_BYTES_MAX`.
 const SHARE: u64 = 50;
 const SHARE_BYTES_MAX: u64 = 1 << 30;
-/// Fast writes take this much between two ordinary looks at the disk.
+/// Fast writes can use this much space between two regular disk checks.
 const NEAR_BYTES_MIN: u64 = 256 << 20;
-/// The room that the logs report on a short disk. It is too little for batches that add data.
+/// The free space that the logs report on a short disk. It is too little for batches that add data.
 pub(crate) const SHORT_DISK_LOG_SPACE: u64 = (BATCH_BYTES_MAX + MIB) as u64;
 
-/// A transaction is refused only before it has begun, and a resize only while it copies.
+/// Whether a batch adds data. A transaction counts only before it has begun, and a resize only while it
+/// copies.
 #[cold]
 pub(crate) fn adds_data(growth: u64, body: &[u8]) -> bool {
     let may_grow =
@@ -43,7 +46,7 @@ pub struct Disk {
     pub log_space_max: SharedCounter,
     /// 1 while the logs may create further files although the disk is short.
     pub log_may_grow: SharedCounter,
-    /// Rises when a group learns that other members are short than before.
+    /// Increases when a group learns that the set of members with a short disk has changed.
     pub news: SharedCounter,
     free_bytes: SharedCounter,
     reserve_bytes: SharedCounter,
@@ -58,7 +61,7 @@ pub enum Ballast {
     Delete,
 }
 
-/// Some file systems in user space report no size.
+/// The free and total bytes of the file system. Some user-space file systems report no size.
 fn space(data: &Path) -> Option<[u64; 2]> {
     host::space(data).filter(|[_, size]| 0 < *size)
 }
@@ -76,7 +79,8 @@ impl Disk {
         self.log_space_max.get() != u64::MAX
     }
 
-    /// What is free beyond the reserve and the debt. `None` if the file system does not tell. Blocks.
+    /// The free bytes beyond the reserve and the debt, or `None` if the file system does not report them.
+    /// Blocks.
     pub fn available_bytes(&self, data: &Path) -> Option<u64> {
         if self.is_short() {
             return Some(0);
@@ -93,13 +97,13 @@ impl Disk {
         self.reserve_bytes.get() + self.debt_bytes.get()
     }
 
-    /// Whether writes could soon make it short.
+    /// Whether writes could soon make the disk short.
     pub fn is_nearly_short(&self) -> bool {
         !self.is_short() && self.free_bytes.get() / 8 < self.needed_bytes().max(NEAR_BYTES_MIN / 8)
     }
 
-    /// Whether to take checkpoints now. On a short disk they free the log and what was deleted. Before that, they keep the log from
-    /// taking the space that the values need.
+    /// Whether to take snapshots now. On a short disk they free the log and deleted data. Before that, they
+    /// keep the log from using the space that the values need.
     pub fn wants_snapshot(&self) -> bool {
         let (free, debt) = (self.free_bytes.get(), self.debt_bytes.get());
         match self.is_short() {
@@ -111,15 +115,17 @@ impl Disk {
         }
     }
 
-    /// Whether no checkpoint fits until keys are deleted, and a file of the log does. A quorum that needs this node then needs that file,
-    /// for the entries that came before writes were refused, and for the deletions.
-    pub fn is_log_the_way_out(&self, file_bytes: u64) -> bool {
+    /// Whether a snapshot does not fit until keys are deleted, but another log file does. A quorum that
+    /// depends on this node then needs that file for the deletions, and for the entries accepted before
+    /// writes were refused.
+    pub fn needs_another_log_file(&self, file_bytes: u64) -> bool {
         self.is_short()
             && !self.wants_snapshot()
             && self.reserve_bytes.get() + file_bytes <= self.free_bytes.get()
     }
 
-    /// Takes the free and the total bytes of the file system. A full checkpoint may take `state_bytes` beside the debt.
+    /// Updates the state from the file system's free and total bytes. A full snapshot may need `state_bytes`
+    /// in addition to the debt.
     pub fn assess(
         &self,
         [free, size]: [u64; 2],
@@ -127,7 +133,7 @@ impl Disk {
         [state_bytes, debt]: [u64; 2],
     ) -> Ballast {
         let reserve = ballast.max((size / SHARE).min(SHARE_BYTES_MAX)) + state_bytes;
-        // Fast writes add to it until they are refused.
+        // Fast writes add to the debt until they are refused.
         let expected_debt = debt + debt / 4;
         // If another program has taken the space for the debt, refusing writes would not bring it back.
         let margin = match self.is_short() {
@@ -151,7 +157,7 @@ impl Disk {
         }
     }
 
-    /// Looks at the file system of the data directory. Blocks.
+    /// Checks the free space of the data directory's file system, and creates or deletes the ballast. Blocks.
     pub fn review(&self, data: &Path, ballast_bytes: u64, needs: [u64; 2]) -> io::Result<()> {
         let Some(space) = space(data) else { return Ok(()) };
         let path = data.join(BALLAST);
@@ -189,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn the_debt_is_paid_early_and_writes_stop_before_it_cannot_be() {
+    fn a_snapshot_is_taken_early_and_writes_stop_while_one_still_fits() {
         let disk = Disk::default();
         let mut at = |debt| {
             disk.assess([200, 1000], [10, 10], [0, debt]);

@@ -1,4 +1,7 @@
-//! [`Group`]: one group on one node, with the settings that follow from its class and the numbers that its agents publish.
+//! [`Group`]: one group on one node, with the settings derived from its class and the counters that its agents publish.
+//!
+//! An *era* is the period in which a group runs one protocol. A protocol switch stops the old era's log at
+//! its *stop slot* and begins a new era.
 
 use super::Handover;
 use super::status::{ReplicaStatus, StoreStatus};
@@ -35,34 +38,33 @@ const TRAILING_ENTRIES_MIN: u64 = 250;
 /// A partition has at least 2^this buckets.
 const BUCKET_BITS_MIN: u32 = 4;
 
-/// One group on this node. The directory replaces the value when its class or the placement of that changes.
+/// One group on this node. The directory replaces the value when its class or the class's placement changes.
 #[derive(Clone)]
 pub struct Group {
-    /// The group's id.
     pub id: GroupId,
-    /// The class that it belongs to.
     pub class: Arc<Class>,
-    /// Where the class has its replicas. It does not apply to group 1.
+    /// Where the class has its replicas. Does not apply to group 1.
     pub placement: Arc<Placement>,
     /// The shard that hosts its replica, or that forwards its batches if this node is not a member.
     pub shard: u8,
     /// Whether this node has a replica. During a move that can be one that is not a member yet, or not any more.
     pub is_member: bool,
-    /// The id of that replica in the group, unless this is group 1.
+    /// The member id of this node's replica, unless this is group 1.
     pub replica: Option<MemberId>,
     pub(crate) forwarded: Forwarded,
-    /// Set if the node adapts. It stays the same for the life of the group.
+    /// Set if adaptation is on. The same instance is kept as long as the group exists.
     pub tuning: Option<Arc<Tuning>>,
-    /// The numbers that the replica publishes.
+    /// The counters that the replica publishes.
     pub status: ReplicaStatus,
-    /// The numbers that the state machine publishes.
+    /// The counters that the state machine publishes.
     pub store: StoreStatus,
     pub(crate) snapshot: NewestSnapshot,
-    /// During a switch, the same group with the previous protocol. Its replica here runs that one until the group's log is sealed.
+    /// During a switch, the same group with the previous protocol. The local replica runs that protocol until
+    /// the log reaches its stop slot.
     pub previous: Option<Arc<Group>>,
-    /// How far that replica has come.
+    /// The local replica's progress through a protocol switch.
     pub handover: Handover,
-    /// Its class with the partitions of all replica sets.
+    /// The group's class, with the partitions of all its replica sets.
     pub whole: Arc<Class>,
     /// Its members by region, if its protocol needs that.
     pub(super) regions: Vec<NodeSet>,
@@ -77,7 +79,8 @@ pub struct Group {
     sizes: Sizes,
 }
 
-/// What a node learns about a group by forwarding batches to it. The numbers stay the same for the life of the group.
+/// What a node learns about a group by forwarding batches to it. The same counters are kept as long as the
+/// group exists.
 #[derive(Clone, Default)]
 pub(crate) struct Forwarded {
     pub leader: SharedCounter,
@@ -96,7 +99,8 @@ pub(crate) struct NewestSnapshot {
 }
 
 impl Group {
-    /// `replica` is the id of this node's replica. The numbers of `previous` are kept as far as they still apply.
+    /// `replica` is the id of this node's replica. The counters of `previous` are reused where they still
+    /// apply.
     pub(super) fn new(
         (id, shard): (GroupId, u8),
         (class, whole, placement): (Arc<Class>, Arc<Class>, Arc<Placement>),
@@ -163,11 +167,11 @@ impl Group {
         let previous = self.class.era.previous.clone().filter(|_| !is_joining).map(earlier);
         Group { previous, ..self }
     }
-    /// Whether this node's replica helps to seal the previous era, and is no member of this one.
+    /// Whether this node's replica helps to stop the previous era, but is not a member of the new one.
     pub(crate) fn leaves_with_era(&self) -> bool {
         self.is_member && self.class.is_switching() && !self.class.members.contains(self.config.node.id)
     }
-    /// The members that a client addresses. It always speaks in the newest era.
+    /// The members that a client addresses. Clients always use the newest era.
     fn addressed(&self) -> &Configuration {
         if self.class.is_switching() { self.placement.goal() } else { &self.placement.current }
     }
@@ -179,7 +183,7 @@ impl Group {
     pub fn in_era(&self, number: u32) -> &Group {
         if number < self.class.era.number { self.earliest() } else { self }
     }
-    /// The slot and the term at which its era begins, after a log that is sealed at `stop_slot`.
+    /// The slot and term at which the group's era begins, if the previous era's log stopped at `stop_slot`.
     pub(crate) fn era_start(&self, stop_slot: Slot) -> (Slot, Term) {
         let (alignment, term) =
             era_position(self.class.protocol, &self.protocol_settings(), self.class.era.epoch);
@@ -205,7 +209,7 @@ impl Group {
         reconfig(&self.config, &self.sizes, &self.class, target)
     }
 
-    /// A chain that begins with the members that the catalog names.
+    /// A certificate chain that begins with the members that the catalog names.
     pub(crate) fn certificate_chain(&self) -> CertificateChain {
         CertificateChain::new(self.id, self.addressed().membership(&self.class))
     }
@@ -295,8 +299,8 @@ impl Group {
         settings.of_class(self.class.protocol, self.class.level)
     }
 
-    /// Which member should lead, counted from the lowest id. Consecutive groups prefer consecutive members. `None` for an only partition
-    /// of the default class, which elects whichever member is first to ask.
+    /// Which member should lead, counted from the lowest id. Consecutive groups prefer consecutive members.
+    /// `None` if the default class has a single partition, which elects whichever member asks first.
     fn leader_offset(&self) -> Option<usize> {
         let is_alone = self.id == GROUP_ONE && self.class.partitions == 1;
         let (turn, locality) = ((self.id.0 - GROUP_ONE.0) as usize, &self.class.locality);
@@ -314,7 +318,8 @@ impl Group {
         members.iter().nth(self.leader_offset()?.checked_rem(members.len())?)
     }
 
-    /// When this node takes snapshots: as often as the other members, but earlier by its position among them, so that they take turns.
+    /// When this node takes snapshots: as often as the other members, but offset by its position among them,
+    /// so that they do not coincide.
     pub(crate) fn triggers(&self) -> Triggers {
         let (members, raft) = (self.placement.positions(), &self.config.raft);
         let position = members.iter().filter(|member| *member < self.config.node.id).count();
@@ -337,7 +342,7 @@ impl Group {
         Triggers { entries, bytes, ahead, beside: u64::MAX, every: entries, within }
     }
 
-    /// This partition's part of a limit on its class's log.
+    /// This partition's share of a limit on its class's log.
     fn share(&self, whole: u64, min: u64) -> u64 {
         (whole / u64::from(self.whole.partitions)).max(min.min(whole))
     }
@@ -355,7 +360,7 @@ impl Group {
         }
     }
 
-    /// What the front ends see of it.
+    /// The front ends' view of the group.
     pub fn view(&self) -> GroupView {
         let (Group { status, store, config, .. }, capabilities) = (self, self.class.protocol.capabilities());
         let verification = || Verification {
@@ -396,13 +401,13 @@ impl Group {
         if self.id == GROUP_ONE || self.is_settled_member() { view } else { self.without_replica(view) }
     }
 
-    /// The same where batches are forwarded to the members.
+    /// Adapts `view` for a node that forwards batches to the members.
     pub fn without_replica(&self, view: GroupView) -> GroupView {
         let Forwarded { longest_string, largest_record, is_ready: loaded, .. } = self.forwarded.clone();
         let extent = Extent { longest_string, largest_record, ..Extent::default() };
         GroupView {
             is_member: false,
-            // Another replica answers, so the age of a joining one says nothing.
+            // Another replica answers, so the staleness of a joining local replica is irrelevant.
             availability: Availability { confirmed: SharedCounter::default(), ..self.availability() },
             extent,
             keys: SharedCounter::default(),
@@ -445,7 +450,7 @@ pub fn reconfig(config: &Resolved, sizes: &Sizes, class: &Class, target: &Config
     }
 }
 
-/// How every store of the cluster is made.
+/// The store options that are the same throughout the cluster.
 pub fn store_options(config: &Resolved, sizes: &Sizes) -> store::Options {
     store::Options {
         group: GROUP_ONE,

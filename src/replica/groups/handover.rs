@@ -1,4 +1,4 @@
-//! [`Handover`]: what the agents of one replica tell each other when its group switches protocols.
+//! [`Handover`]: the state that the agents of one replica share when its group switches protocols. An *era* is the period in which the group runs one protocol.
 
 use quorate_consensus::Startup;
 use quorate_core::base::{Origin, Slot, lock};
@@ -15,7 +15,8 @@ pub struct Handover(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    /// False until the state is sealed for the first time. Other groups never take the lock while they apply entries.
+    /// False until the state first reaches a stop slot, so groups that never switch do not take the lock
+    /// while they apply entries.
     is_used: AtomicBool,
     values: Mutex<Values>,
 }
@@ -43,7 +44,7 @@ impl Start {
         let sessions = applier.sessions();
         Start { id, members: sessions.members().clone(), sessions: sessions.lanes().collect() }
     }
-    /// Makes a core start from here.
+    /// Fills in the snapshot fields of `startup`.
     pub fn complete(self, startup: Startup<'_>) -> Startup<'_> {
         Startup {
             snapshot: self.id,
@@ -99,7 +100,7 @@ impl Handover {
     pub(crate) fn set_start(&self, start: Start) {
         lock(&self.0.values).start = Some(Box::new(start));
     }
-    /// Takes the start of the era that begins at `base`, once the store has left it here.
+    /// Takes the start of the era that begins at `base`, once the store has published it.
     pub(crate) fn take_start(&self, base: Slot) -> Option<Start> {
         lock(&self.0.values).start.take_if(|start| start.id.slot == base).map(|start| *start)
     }

@@ -1,7 +1,8 @@
-//! Lists the files of a data directory that a compaction does not erase, and that may hold keys or values. All calls block.
+//! Lists the files of a data directory that a compaction does not erase and that may hold keys or values. All
+//! calls block.
 //!
-//! A file that is not known here counts as such, so whoever adds a file to the directory must add it here. Nothing is deleted, because a
-//! file may be the only copy of acknowledged writes.
+//! Unknown files are listed too, so any new kind of file in the directory must be added here. Nothing is
+//! deleted, because a file may be the only copy of acknowledged writes.
 
 use super::compaction::Kept;
 use crate::index_files::IndexFiles;
@@ -35,7 +36,7 @@ const WITHOUT_DATA: &[&str] = &[
 ];
 /// The extensions of settings and credentials, which an operator may keep in the directory too.
 const OF_SETTINGS: &[&str] = &["toml", "charter", "key", "token", "password", "crt", "crl", "pem"];
-/// What the node appends to the name of a file for another version of it.
+/// The suffixes of other versions of a file.
 const SUFFIXES: [&str; 4] = [TEMPORARY, ".next", ".new", ".standby"];
 
 const REJOINED: &str = "it has the node's files from before a rejoin, which may be the only copy of queued or eventual writes; \
@@ -48,16 +49,16 @@ fn name_of(path: &Path) -> &str {
     path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
 }
 
-/// Whether the name is a number between these texts.
+/// Whether the name is `prefix`, a number and `suffix`.
 fn is_numbered(name: &str, prefix: &str, suffix: &str) -> bool {
     let number = name.strip_prefix(prefix).and_then(|rest| rest.strip_suffix(suffix));
     number.is_some_and(|number| number.parse::<u32>().is_ok())
 }
 
-/// Whether a compaction erases a file, or it holds no data.
+/// Returns true for a file that a compaction erases or that holds no data.
 type Rule = Box<dyn Fn(&Path) -> bool>;
 
-/// `None` unless the directory is one of the node's own.
+/// The rule for the files in `directory`, or `None` if it is not one of the node's directories.
 fn rule_of(directory: &Path, config: &Resolved) -> Option<Rule> {
     let data = &config.node.dir;
     if name_of(directory) == "snapshots" {
@@ -72,7 +73,7 @@ fn rule_of(directory: &Path, config: &Resolved) -> Option<Rule> {
         if directory == wal {
             Some(Box::new(move |path| is_numbered(name_of(path), "", ".wal") || is_archive(name_of(path))))
         } else if name_of(directory) == name_of(&wal).replacen("wal", "headers", 1) {
-            // A copy is emptied together with its file of the log.
+            // A copy of the headers is emptied together with its log file.
             let has_original =
                 move |stem: &str| [stem, &format!("{stem}.wal")].iter().any(|it| fs::exists(&wal.join(it)));
             Some(Box::new(move |path| name_of(path).strip_suffix(".headers").is_some_and(&has_original)))

@@ -6,8 +6,9 @@ use crate::identity::members::{read_catalog, stored, waiting_to_join};
 use quorate_core::wire::current_membership::CurrentMembership;
 use quorate_core::wire::members::Membership;
 
-/// Gives the directory what the log may lack: the signed catalog of the charter file, and the stored membership. Call it before any link
-/// is made, because a node without the signed catalog would accept a forged one.
+/// Gives the directory what the log may lack: the signed catalog of the charter file, and the stored
+/// membership. Must be called before any peer connects, because a node without the signed catalog would
+/// accept a forged one.
 pub fn restore(directory: &Directory) -> Result<(), RunError> {
     let config = directory.config();
     if config.cluster.joined.is_some() {
@@ -22,7 +23,7 @@ pub fn restore(directory: &Directory) -> Result<(), RunError> {
     Ok(())
 }
 
-/// Makes a stored membership the roster's, if it is newer. Call it before the node's agents run.
+/// Makes a stored membership the current one, if it is newer. Must be called before the node's agents run.
 pub fn start_from(directory: &Directory, membership: Membership) {
     let current = directory.membership().latest();
     if current.membership.epoch < membership.epoch {

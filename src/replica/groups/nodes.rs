@@ -1,4 +1,4 @@
-//! What the agents ask the [`Directory`] about the cluster's nodes, which are the members of group 1.
+//! The [`Directory`]'s queries about the cluster's nodes, which are the members of group 1.
 
 use super::Directory;
 use crate::identity::members::{self, approval};
@@ -7,13 +7,14 @@ use quorate_core::wire::members::{Member, Membership};
 use quorate_runtime::net::rx::Addresses;
 use std::sync::OnceLock;
 
-/// What a node learns about the nodes outside its log, because it may have no link over which the log could bring it.
+/// What a node learns about other nodes outside its log, because it may have no connection over which to
+/// receive the log.
 pub struct Unlogged {
     /// The new peer addresses of nodes that have moved.
     pub addresses: Latest<Addresses>,
     /// A membership that shows that this node was removed.
     pub removal: OnceLock<Membership>,
-    /// 1 once a member has said that it will never take this removed node's writes.
+    /// 1 once a member has permanently refused this removed node's writes.
     pub is_refused: SharedCounter,
 }
 

@@ -16,7 +16,7 @@ struct Row<T> {
 /// Empty until it follows a catalog.
 #[derive(Default)]
 pub struct PerClass<T> {
-    /// By rising group id.
+    /// In ascending order of group id.
     rows: Vec<Row<T>>,
 }
 

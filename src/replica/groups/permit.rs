@@ -1,7 +1,8 @@
-//! [`Permit`]: the operator's approval, in advance, of one step of a protocol switch.
+//! [`Permit`]: the operator's advance approval of one step of a protocol switch.
 //!
-//! A step is a signed future version of the catalog. That works for whoever holds it, so its signature is split among the `n` members of the
-//! class, and `n - f` shares restore it. Any other change of the catalog makes it void.
+//! A step is a signed future version of the catalog. Anyone who holds the signature could apply it, so the
+//! signature is split among the `n` members of the class, and `n - f` shares restore it. Any other change of
+//! the catalog invalidates the permit.
 
 use crate::shamir;
 use quorate_catalog::Catalog;
@@ -15,15 +16,15 @@ use std::collections::BTreeMap;
 /// What all members know of a step.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Step {
-    /// The version of the catalog that it makes.
+    /// The catalog version that the step creates.
     pub version: u64,
-    /// The digest of the version before.
+    /// The digest of the preceding catalog version.
     after: String,
     pub class: String,
-    /// The class's protocol in it.
+    /// The class's protocol after the step.
     pub to: String,
     pub when: Trigger,
-    /// The encoded version, without the signature that ends it.
+    /// The encoded catalog, without its trailing signature.
     catalog: String,
     /// The digest of each member's share, by position.
     digests: BTreeMap<u8, String>,
@@ -55,7 +56,7 @@ impl Step {
     pub fn is_share_of(&self, holder: u8, share: &str) -> bool {
         self.digests.get(&holder) == Some(&shamir::digest(share))
     }
-    /// The signed version, if there are enough `shares`. They must be genuine.
+    /// Returns the signed catalog, if there are enough `shares`. The caller must have verified them.
     pub fn combine(&self, shares: &BTreeMap<u8, String>) -> Option<Vec<u8>> {
         let points: Vec<_> =
             shares.iter().filter_map(|(holder, it)| Some((*holder, from_hex(it)?))).collect();
@@ -96,7 +97,7 @@ impl Permit {
             .collect()
     }
 
-    /// Whether the operator has made this part for `holder`.
+    /// Whether the operator has issued this permit to `holder`.
     pub fn is_valid(&self, operator: VerifyingKey, holder: NodeId) -> bool {
         let signature = from_hex(&self.seal).and_then(|bytes| HybridSignature::from_bytes(&bytes));
         self.step.is_share_of(holder.0, &self.share)
@@ -108,7 +109,7 @@ impl Permit {
 mod tests {
     use super::*;
 
-    /// The operator's public key, and the parts of four members as they are stored.
+    /// The operator's public key and the stored permits of four members.
     const FIXTURE: &str = include_str!("permit.json");
 
     #[test]

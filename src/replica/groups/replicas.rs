@@ -45,7 +45,8 @@ impl Replicas {
             true => group.placement.current.membership(&group.class),
             false => group.class.membership(),
         };
-        // From a later epoch, a member without a state would not vote, and so could block the election of the leader that gives it one.
+        // A member without a state would not vote if it started from a later epoch, and so could block the
+        // election of the leader that would send it one.
         if !group.class.protocol.capabilities().is_byzantine() {
             membership.epoch = 0;
         }
@@ -71,7 +72,8 @@ impl Replicas {
         self.start_from(group, now, Start::default(), &[])
     }
 
-    /// The first core of an era and its first records: at the snapshot with which the era begins, or else without a state.
+    /// Returns the first core of an era and its first records. The core starts at the era's initial snapshot,
+    /// or else without a state.
     pub fn start_era(
         &self,
         group: &Group,

@@ -1,4 +1,4 @@
-//! [`Stall`]: why a group's store applies none of the entries that it has.
+//! [`Stall`]: why a group's store is not applying its committed entries.
 
 use quorate_core::base::{GroupId, SharedCounter};
 use std::time::Duration;
@@ -40,7 +40,7 @@ impl Stall {
     }
 }
 
-/// The store sets it, and the admin endpoint reads it.
+/// A stall that the store sets and the admin endpoint reads.
 #[derive(Clone, Debug, Default)]
 pub struct SharedStall(SharedCounter);
 

@@ -9,10 +9,10 @@ use quorate_front::Users;
 use quorate_learn::detect::Activity;
 use std::sync::{Arc, Mutex};
 
-/// The numbers that this agent publishes, for whoever shows them.
+/// The counters that the replica agent publishes.
 #[derive(Clone, Default)]
 pub struct ReplicaStatus {
-    /// Who leads; 0 for nobody.
+    /// The leader's id, or 0 if there is none.
     pub leader: SharedCounter,
     /// The term, view or ballot.
     pub term: SharedCounter,
@@ -22,15 +22,16 @@ pub struct ReplicaStatus {
     pub last: SharedCounter,
     /// Elections that this replica has started.
     pub elections: SharedCounter,
-    /// What moved the last of them, or the loss of the last leader: the number of a [`Cause`](quorate_consensus::Cause).
+    /// The cause of the last election or of the last loss of a leader, as the number of a
+    /// [`Cause`](quorate_consensus::Cause).
     pub cause: SharedCounter,
-    /// At the leader, how far the others are. Touched once a second.
+    /// At the leader, the progress of the other members. Updated once a second.
     pub followers: Arc<Mutex<Vec<ReplicationStatus>>>,
     /// The followers' progress as shared counters, updated more often than `followers`.
     pub members: Vec<(NodeId, FollowerCounters)>,
-    /// 0 while a node that has just started brings its store up to its log (`catch_up`).
+    /// 0 while a node that has just started replays its log into its store (`catch_up`).
     pub loaded: SharedCounter,
-    /// How many members there are.
+    /// The number of members.
     pub replicas: SharedCounter,
     /// 1 when no batch of this node's clients is outstanding and leadership has been handed over.
     pub drained: SharedCounter,
@@ -42,15 +43,15 @@ pub struct ReplicaStatus {
     pub leaderless: SharedCounter,
     /// 1 while the group is idle and has stopped its timers.
     pub quiescent: SharedCounter,
-    /// 1 while the replica is being repaired, and must serve no reads. Whoever repairs it sets this.
+    /// 1 while the replica is being repaired and must serve no reads. Set by the component that repairs it.
     pub repairing: SharedCounter,
-    /// 1 once an eventual replica that is no host any more can be deleted without a loss.
+    /// 1 once an eventual replica that is no longer a host can be deleted without losing writes.
     pub handed_over: SharedCounter,
-    /// When the newest read index that is committed here was requested (`base::Instant`); 0 for never.
+    /// When the newest locally committed read index was requested (`base::Instant`); 0 for never.
     pub confirmed: SharedCounter,
-    /// Rises before degrading reads that have fallen back are answered.
+    /// Incremented before answering reads that have fallen back to a weaker consistency.
     pub degraded: SharedCounter,
-    /// Who led the newest terms.
+    /// The leaders of the newest terms.
     pub leaders: LeaderHistory,
 }
 
@@ -65,7 +66,7 @@ impl ReplicaStatus {
 /// The numbers that a `StoreAgent` publishes.
 #[derive(Clone, Default)]
 pub struct StoreStatus {
-    /// The last applied slot. Numbers that describe a slot are set before this one.
+    /// The last applied slot. Counters that describe a slot are set before this one.
     pub applied: SharedCounter,
     /// The logical size of the data, in bytes.
     pub memory: SharedCounter,
@@ -93,9 +94,9 @@ pub struct StoreStatus {
     pub largest_record: SharedCounter,
     /// The size bounds of each bucket (`Options::bounds`). If it is empty, none are published.
     pub bounds: Bounds,
-    /// Where the rounds of models go for fault detection.
+    /// Receives the aggregation rounds of models, for fault detection.
     pub activity: Activity,
-    /// What the store of an eventual group has for its core.
+    /// The packets that an eventual group's store has produced for its core.
     pub packets: quorate_core::wire::crdt::Packets,
     /// The backups that wait for this store.
     pub captures: Captures,
@@ -103,7 +104,7 @@ pub struct StoreStatus {
     pub users: Option<Users>,
 }
 
-/// The terms whose leader is remembered.
+/// The number of terms whose leader is remembered.
 pub(crate) const TERMS_MAX: usize = 8;
 
 /// The leaders of the newest terms, as one replica saw them. Clones share the list.
@@ -111,7 +112,7 @@ pub(crate) const TERMS_MAX: usize = 8;
 pub struct LeaderHistory(Arc<Mutex<Vec<(u64, NodeId)>>>);
 
 impl LeaderHistory {
-    /// By rising term.
+    /// The leaders, in ascending order of term.
     pub(crate) fn get(&self) -> Vec<(u64, NodeId)> {
         lock(&self.0).clone()
     }

@@ -1,4 +1,4 @@
-//! [`Storage`]: divides a node's memory between what its groups cannot move to disk and the caches of its shards.
+//! [`Storage`]: divides a node's memory between the data that must stay resident and the value caches of its shards.
 
 use super::damage::Damage;
 use super::disk::Disk;
@@ -11,40 +11,41 @@ use std::sync::Mutex;
 
 const PADDING_MAX: u64 = 1024;
 
-/// What a group's store publishes for this.
+/// The memory and disk usage that a group's store publishes.
 #[derive(Clone, Debug, Default)]
 pub struct Usage {
-    /// The bytes that cannot be cold.
+    /// The bytes that must stay in memory.
     pub resident_bytes: SharedCounter,
-    /// The bytes that the cache could hold.
+    /// The bytes of long values, which can be cached or evicted.
     pub long_bytes: SharedCounter,
-    /// The memory that those would take in the cache.
+    /// The memory that the long values would take in the cache.
     pub cacheable_bytes: SharedCounter,
-    /// `long_bytes` when the last checkpoint began.
+    /// `long_bytes` when the last snapshot began.
     pub saved_long_bytes: SharedCounter,
     pub has_cold_values: SharedCounter,
     pub compaction: super::compaction::Steps,
-    /// The bytes of the commands since the last checkpoint that is written.
+    /// The bytes of the commands since the last completed snapshot.
     pub logged_bytes: SharedCounter,
-    /// Unless it is 0, one is wanted of this slot or a later one.
+    /// If nonzero, a snapshot at this slot or later is wanted.
     pub wanted_snapshot: SharedCounter,
-    /// The log has been asked to drop what a snapshot covers, since the disk became short.
+    /// Whether the log has been asked to drop what a snapshot covers since the disk became short.
     pub is_trimmed: SharedCounter,
-    /// The members whose disks have space are too few for a quorum.
+    /// Whether too few members have disk space to form a quorum.
     pub is_quorum_short: SharedCounter,
-    /// The scrubber has found a saved index damaged, so all are to be saved again.
+    /// Whether the scrubber has found a damaged index file, so all indexes must be saved again.
     pub has_damaged_index: SharedCounter,
     pub unshipped: super::unshipped::Unshipped,
     pub stall: super::stall::SharedStall,
-    /// This node's vote: its time, followed by two bits.
+    /// This node's alarm: its timestamp, followed by one bit each for lack of disk and lack of memory.
     alarm: SharedCounter,
     short_members: SharedCounter,
-    /// The store's copy has the node's `Disk::news` here.
+    /// In the store's copy of this struct, a handle to the node's `Disk::news`.
     pub disk_news: SharedCounter,
 }
 
 impl Usage {
-    /// A peer may have chosen `slot`, so the group moves only so far toward it.
+    /// Requests a snapshot at `slot`. A peer may have chosen it, so it is capped at `PADDING_MAX` slots
+    /// beyond `applied`.
     pub fn want_snapshot(&self, slot: Slot, applied: Slot) {
         self.wanted_snapshot.set(slot.0.clamp(1, applied.0 + PADDING_MAX));
     }
@@ -114,7 +115,8 @@ impl Storage {
         Ok(lock(&self.shards).entry(shard).or_insert(files).clone())
     }
 
-    /// Takes the usage of every replica with its shard, and sets the size of the caches. Returns whether the node is out of memory.
+    /// Sets the cache sizes from the usage of every replica and its shard. Returns whether the node is out of
+    /// memory.
     pub(crate) fn divide<'u>(&self, replicas: impl Iterator<Item = (u8, &'u Usage)>) -> bool {
         let shards = lock(&self.shards);
         let mut wanted = SortedMap::from_iter(shards.keys().map(|shard| (*shard, 0)));
@@ -134,12 +136,13 @@ impl Storage {
         self.is_full()
     }
 
-    /// For the simulator: the free and the total bytes of the file system.
+    /// For the simulator: sets the free and total bytes of the file system.
     pub fn assume_space(&self, space: [u64; 2]) {
         self.disk.assess(space, [0; 2], [self.resident_bytes.get(), 0]);
     }
 
-    /// Whether a replica waits for its repair, and whether the node wants to start again because that has arrived.
+    /// Whether a replica waits for repair, and whether the node wants to restart because a repair is
+    /// complete.
     pub fn repair_state(&self) -> [bool; 2] {
         [self.damage.summary().is_some(), !self.damage.restarts.1.is_empty()]
     }
@@ -160,11 +163,11 @@ impl Storage {
         }
         let (debt, file_bytes) = (logged.min(self.figures().cache_bytes), config.log.segment_bytes);
         let reviewed = self.disk.review(&config.node.dir, file_bytes, [self.resident_bytes.get(), debt]);
-        self.disk.log_may_grow.set((is_needed && self.disk.is_log_the_way_out(file_bytes)).into());
+        self.disk.log_may_grow.set((is_needed && self.disk.needs_another_log_file(file_bytes)).into());
         reviewed
     }
 
-    /// The memory that data can still take which cannot be cold.
+    /// The memory still available for data that must stay resident.
     pub(crate) fn available_ram_bytes(&self) -> u64 {
         self.ram_bytes.get().saturating_sub(self.resident_bytes.get())
     }
@@ -177,7 +180,7 @@ impl Storage {
         self.ram_bytes.get() < self.resident_bytes.get()
     }
 
-    /// What the operator must know while the node is out of memory.
+    /// The warning for the operator while the node is out of memory.
     pub(crate) fn warning(&self) -> Option<String> {
         let [resident, limit] = [&self.resident_bytes, &self.ram_bytes].map(|bytes| bytes.get() >> 20);
         self.is_full().then(|| {
@@ -189,7 +192,7 @@ impl Storage {
     }
 }
 
-/// The highest limit for each shard with which all of them together stay within `total`, if they want these amounts.
+/// The highest per-shard limit that keeps the sum within `total`, given how much each shard wants.
 fn fair_share(mut total: u64, mut wanted: Vec<u64>) -> u64 {
     wanted.arrange();
     for (bytes, left) in wanted.iter().zip((1..=wanted.len() as u64).rev()) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// When snapshots are taken, and how fast.
+/// When snapshots are taken, and how fast they are written.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Triggers {
     /// A snapshot is due after this many entries. `u64::MAX` means that the protocol requests all snapshots.
@@ -14,7 +14,8 @@ pub(crate) struct Triggers {
     pub ahead: u64,
     /// The most bytes applied during a snapshot. Further entries wait, which bounds the log.
     pub beside: u64,
-    /// The entries between two snapshots, whoever requests them. Each is paced to finish long before the next.
+    /// The number of entries between two snapshots, whether the agent or the protocol requests them. Each is
+    /// paced to finish long before the next.
     pub every: u64,
     /// The longest time over which a snapshot is spread. It differs between nodes too.
     pub within: Duration,

@@ -1,12 +1,13 @@
-//! [`Unshipped`]: a replica's applied entries that the continuous backup may still need. Every member keeps them, so any can go on shipping.
+//! [`Unshipped`]: a replica's applied entries that the continuous backup may still need. Every member keeps them, so any member can take over shipping.
 //!
 //! ```text
-//! entry   term u64 · slot u64 · stamp u64 · boot u64 · sequence u64 · floor u64 · memory limit u32 · length u32
+//! entry   term u64 · slot u64 · stamp u64 · boot u64 · sequence u64 · min_pending u64 · memory limit u32 · length u32
 //!         · kind u8 · node u8 · lane u8 · body                                                        (little endian)
 //! switch  membership · 2 × (is Byzantine u8 · operator key 32, or zeros)
 //! ```
 //!
-//! A switch of protocol skips many slots. One entry with a [`Switch`] stands for all of them, so that a restore can follow it.
+//! A protocol switch skips many slots. One entry with a [`Switch`] represents all of them, so that a restore
+//! can follow it.
 
 use bytes::{Buf, BufMut, Bytes};
 use quorate_core::base::{Body, NodeId, Origin, SharedCounter, Slot, Stamp, Term, lock};
@@ -28,7 +29,7 @@ const SPARE_MS: u64 = 10_000;
 const HEADER_BYTES: usize = 6 * 8 + 2 * 4 + 3;
 const ERA_ORIGIN: Origin = Origin { node: OPERATOR, lane: era::LANE, boot: 0 };
 
-/// The memory that all replicas of a node share for this.
+/// The memory budget for unshipped entries, shared by all replicas of a node.
 #[derive(Clone, Debug, Default)]
 pub struct Budget {
     pub used: SharedCounter,
@@ -49,7 +50,7 @@ pub struct Run {
 #[derive(Debug, Default)]
 struct Spares {
     chunks: Vec<Vec<u8>>,
-    /// The fewest that there were since `since_ms`.
+    /// The minimum number of spare chunks since `since_ms`.
     unneeded: usize,
     since_ms: u64,
 }
@@ -75,7 +76,7 @@ impl Run {
         while !bytes.is_empty() {
             let chunk = match self.chunks.last_mut() {
                 Some(chunk) if chunk.len() < CHUNK_BYTES => chunk,
-                // The first starts small, because most groups are quiet.
+                // The first chunk starts small, because most groups are quiet.
                 None => self.chunks.push_mut(spares.take().unwrap_or_default()),
                 Some(_) => {
                     self.chunks.push_mut(spares.take().unwrap_or_else(|| Vec::with_capacity(CHUNK_BYTES)))
@@ -126,7 +127,8 @@ impl Drop for Queue {
 }
 
 impl Unshipped {
-    /// Copies the entry, because its body shares a buffer of the network. Beyond the budget, the replica's oldest entries go.
+    /// Records a copy of the entry, because its body shares a network buffer. If the budget is exceeded, the
+    /// replica's oldest entries are dropped.
     pub fn record(&self, entry: &Entry, budget: &Budget) {
         self.record_from(entry.slot, entry, budget);
     }
@@ -157,7 +159,7 @@ impl Unshipped {
         lock(&self.0).drop_while(|run| run.last <= shipped);
     }
 
-    /// Call it regularly.
+    /// Frees spare chunks that have not been needed recently. Must be called regularly.
     pub fn free_spares(&self, now_ms: u64) {
         let spares = &mut lock(&self.0).spares;
         if SPARE_MS <= now_ms.abs_diff(spares.since_ms) {
@@ -184,7 +186,7 @@ impl Unshipped {
         run.or(open.as_ref()).is_some_and(|run| (run.first..=run.last).contains(&slot))
     }
 
-    /// The first consecutive runs with entries after `shipped`. The last may pass `bytes_max`.
+    /// The first consecutive runs with entries after `shipped`. The last run may exceed `bytes_max`.
     pub fn after(&self, shipped: u64, bytes_max: usize) -> Vec<Arc<Run>> {
         let (queue, mut found, mut bytes) = (&mut *lock(&self.0), Vec::<Arc<Run>>::new(), 0);
         queue.close();
@@ -202,14 +204,14 @@ impl Unshipped {
 /// A switch of protocol. The catalog forgets the former protocol, but a restore must execute each entry as the replicas did.
 #[derive(PartialEq, Debug)]
 pub struct Switch {
-    /// Those of the new era.
+    /// The members of the new era.
     pub members: Membership,
     pub before: FaultModel,
     pub after: FaultModel,
 }
 
 impl Switch {
-    /// The entry is of the kind `Empty`, so that nothing takes its body for commands.
+    /// Encodes the switch as an entry of kind `Empty`, so that its body is never parsed as commands.
     pub fn entry(&self, base: Slot, term: Term, stamp: Stamp) -> Entry {
         let mut body = Vec::new();
         self.members.encode(&mut body);
@@ -227,7 +229,7 @@ impl Switch {
         }
     }
 
-    /// `None` for any other entry.
+    /// Decodes a switch. Returns `None` for any other entry.
     pub fn of(entry: &Entry) -> Option<Switch> {
         if entry.kind != EntryKind::Empty || entry.origin != ERA_ORIGIN {
             return None;

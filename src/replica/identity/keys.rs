@@ -1,10 +1,12 @@
-//! A node's private keys: the pair that it was made with, and the next, which it makes itself when an operator wants to change its keys.
-//! The next one lies in a second file until it is in force; the first is then worth nothing any more, and makes room when another is made.
+//! A node's private keys: the original pair, and the next pair, which the node generates when an operator
+//! rotates its keys. The next key is kept in a second file. Once it is in force, the original is obsolete,
+//! and is replaced at the following rotation.
 //!
 //! A key file holds the key, or the PKCS#11 URI of a key in an HSM.
 //!
-//! With an HSM, the link key is derived from a signature by the token at each start, and is never on disk. A post-quantum key file has one
-//! line: the classical key, `+ml-dsa-65:`, and the 32-byte ML-DSA seed.
+//! With an HSM, the key for peer connections is derived from a signature by the token at each start, and is
+//! never on disk. A post-quantum key file has one line: the classical key, `+ml-dsa-65:`, and the 32-byte
+//! ML-DSA seed.
 
 use crate::error::{RunError, machine};
 use crate::sync::env;
@@ -25,14 +27,14 @@ use zeroize::Zeroizing;
 /// The keys that a node holds.
 #[derive(Clone, Debug)]
 pub struct Secrets {
-    /// The one that it was made with, or that has taken its place.
+    /// The key in the main key file: the original, or one that has replaced it.
     pub own: SecretKey,
-    /// The one that is to take its place, or has done so in the present epoch.
+    /// The key of a rotation, which is pending or already in force in the current epoch.
     pub next: Option<SecretKey>,
 }
 
 impl Secrets {
-    /// Reads the files.
+    /// Reads the key files.
     pub fn read(config: &Resolved) -> Result<Secrets, RunError> {
         let (own, next) = (&config.node.key_file, next_file(&config.node.key_file));
         let cure =
@@ -58,7 +60,7 @@ impl From<SecretKey> for Secrets {
     }
 }
 
-/// Where the next key lies: beside the own one.
+/// The path of the next key, beside the main key file.
 fn next_file(own: &Path) -> PathBuf {
     beside(own, ".next")
 }
@@ -88,7 +90,8 @@ fn parse(text: &str) -> io::Result<SecretKey> {
     Ok(seed.iter().fold(key, |key, seed| key.with_identity_seed(seed)))
 }
 
-/// Reads an operator's key. If that is in an HSM which later stops signing, the key calls `give_up` with the error.
+/// Reads an operator's key. If the key is in an HSM that later stops signing, it calls `give_up` with the
+/// error.
 pub fn read_operator(path: &Path, give_up: fn(&str) -> !) -> io::Result<SigningKey> {
     let text = text_file::read(path, text_file::SECRET_BYTES_MAX)?;
     if !Uri::is_uri(text.trim()) {
@@ -140,13 +143,14 @@ pub fn check_kind(path: &Path, is_post_quantum: bool, is_needed: bool) -> Result
     }
 }
 
-/// Makes a private key, and writes its file.
+/// Generates a private key and writes its file.
 pub fn make(path: &Path) -> io::Result<SecretKey> {
     let key = SecretKey::from_entropy(*entropy());
     write(path, &key.to_hex()).map(|()| key)
 }
 
-/// Writes a key file. It is whole or not there, for one without a key would be in everybody's way, and durable before anybody hears of the key.
+/// Writes a key file atomically, because an empty file would block later attempts, and durably, so that the
+/// key is on disk before it is announced.
 pub fn write(path: &Path, text: &str) -> io::Result<()> {
     durable::replace(path, Zeroizing::new([text, "\n"].concat()), 0o600)
 }
@@ -159,25 +163,27 @@ fn read_if_present(path: &Path) -> io::Result<Option<SecretKey>> {
     }
 }
 
-/// Makes the next key of a running node.
+/// Generates the next key of a running node.
 pub struct Maker {
     me: NodeId,
     key_file: PathBuf,
     membership: SharedMembership,
     shards: Vec<Holder>,
-    /// One key is made at a time.
+    /// Held while a key is generated.
     making: Mutex<()>,
 }
 
 /// The agents of one shard that use the key.
 struct Holder {
     give: Box<dyn Fn(SecretKey) + Send + Sync>,
-    /// The newest, until the links look for it; and the other end, to take out one that they have not looked at.
+    /// Carries the newest key to the peer connections. The receiver is kept to discard a key that they have
+    /// not taken yet.
     to_links: (Sender<SecretKey>, Receiver<SecretKey>),
 }
 
 impl Maker {
-    /// For that node; `give` hands a key to its replica, the other end is the links'.
+    /// Returns a maker for one shard, and the receiver from which the shard's peer connections get new keys.
+    /// `give` passes a key to the shard's replica.
     pub fn new(
         config: &Resolved,
         membership: SharedMembership,
@@ -189,7 +195,7 @@ impl Maker {
         (Maker { me, key_file, membership, shards, making: Mutex::default() }, keys)
     }
 
-    /// One maker for the shards of both.
+    /// Combines the shards of two makers.
     pub fn merge(mut self, other: Maker) -> Maker {
         self.shards.extend(other.shards);
         self
@@ -203,7 +209,7 @@ impl Maker {
         let is_listed = |key: &SecretKey| listed == Some(key.public());
         let current = match held {
             Some(ref key) if is_listed(key) => key,
-            // It was made and never came into force: it still may.
+            // The next key was generated but has not come into force yet, so reuse it.
             Some(key) if is_listed(&own) => return Ok(key),
             None if is_listed(&own) => &own,
             // Either key may be a revoked one.
@@ -230,7 +236,7 @@ impl Maker {
             None => parse(&successor(&current.to_hex(), Purpose::Node)?)?,
         };
         if !is_listed(&own) {
-            // The next key is in force, so the first is worth nothing any more.
+            // The next key is in force, so the original is obsolete.
             durable::rename(&next, &self.key_file)?;
         }
         match supplied {
@@ -258,10 +264,10 @@ impl KeyMaker for Maker {
     }
 }
 
-/// Makes this node's next pair of keys.
+/// Generates this node's next key pair.
 pub trait KeyMaker: Send + Sync {
-    /// The public halves of a pair that is on this node's disk and held by its data plane; the same one until it is in force. Writes a
-    /// file.
+    /// Returns the public keys of the next pair, after writing it to disk and passing it to the data plane.
+    /// Returns the same pair until that pair is in force.
     fn next(&self) -> Result<(PublicKey, VerifyingKey), String>;
 }
 
@@ -281,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_made_once_until_it_is_in_force_and_takes_the_place_of_the_first_when_another_is_made() {
+    fn the_next_key_is_reused_until_in_force_and_replaces_the_original_at_the_next_rotation() {
         let scratch = Scratch::new("keys");
         let (key_file, first) = (scratch.path().join("node-3.key"), SecretKey::from_entropy([1; 32]));
         fs::write(&key_file, format!("{}\n", *first.to_hex())).unwrap();

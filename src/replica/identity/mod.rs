@@ -1,4 +1,4 @@
-//! Who a node is before it has read its log: its keys and its first members.
+//! A node's identity before it has read its log: its keys and its initial members.
 
 pub mod keys;
 pub mod members;

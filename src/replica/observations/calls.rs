@@ -1,4 +1,5 @@
-//! Requests and replies in the messages of `Topic::Healing`. Integers are little-endian.
+//! Request-reply calls between nodes, carried in the messages of `Topic::Healing`. Integers are
+//! little-endian.
 //!
 //! ```text
 //! request         0  id: 8 bytes  path and query  '\n'  body
@@ -16,7 +17,7 @@ use std::sync::Mutex;
 const REQUEST: u8 = 0;
 const REPLY: u8 = 1;
 const PART_BYTES: usize = PAYLOAD_BYTES_MAX - 11;
-/// Enough for the largest share of an approval, and fewer than the mail holds of one sender.
+/// Enough for the largest share of an approval, and fewer than the inbox holds per sender.
 const PARTS_MAX: u8 = 20;
 
 pub type Id = [u8; 8];
@@ -42,9 +43,10 @@ impl Drop for Waiting<'_> {
 }
 
 impl Calls {
-    /// Returns `None` for a malformed reply, and never if a message is lost. The request must fit into one message.
+    /// Sends a request and waits for its reply. Returns `None` for a malformed reply, and never returns if a
+    /// message is lost. The request must fit into one message.
     pub async fn post(&self, to: NodeId, path: &str, body: &[u8], send: impl FnOnce(&[u8])) -> Option<Reply> {
-        // A counter could match a reply to this node's previous process.
+        // The id is random, because a counter could match a reply meant for this node's previous process.
         let (id, (reply, whole)): (Id, _) = (*env::random_bytes().first_chunk()?, once());
         lock(&self.0).push(Call { to, id, parts: Vec::new(), reply });
         let _waiting = Waiting(self, id);
@@ -95,7 +97,7 @@ fn decode_request(bytes: &[u8]) -> Option<Request> {
     })
 }
 
-/// The messages of a reply.
+/// Splits a reply into messages.
 pub fn encode_reply(id: Id, response: &Response) -> Vec<Vec<u8>> {
     let whole = [&response.status.to_le_bytes(), response.body.as_bytes()].concat();
     let (parts, limit) = (whole.chunks(PART_BYTES), usize::from(PARTS_MAX) * PART_BYTES);
@@ -113,7 +115,7 @@ mod tests {
     use futures_lite::future::{block_on, poll_once};
     use quorate_catalog::CATALOG_BYTES_MAX;
 
-    /// Asks node 2, and gets a reply of that size from `from`, without the part `lost`.
+    /// Calls node 2, and receives a reply of `bytes` bytes from `from`, without the part `lost`.
     fn exchange(bytes: usize, from: u8, lost: Option<usize>) -> Option<(u16, usize)> {
         let calls = Calls::default();
         let answer = |message: &[u8]| {

@@ -12,9 +12,9 @@ type Rows<T> = VecDeque<(u64, T)>;
 
 #[derive(Default)]
 pub struct History {
-    /// Each with the peer's id, and the bytes that this node has logged in the period.
+    /// Each row has the peer's id, its sample, and the bytes that this node logged in the period.
     peers: Rows<(u32, Sample, u64)>,
-    /// This node's own lateness and log writes.
+    /// This node's own scheduling lateness and log flush time.
     observers: Rows<(f32, Option<f32>)>,
     workers: Rows<(Arc<str>, WorkerSample)>,
     clients: Rows<ClientSample>,
@@ -95,7 +95,8 @@ fn table<T>(
     std::iter::once(format!("time_ms,observer,{columns}\n")).chain(lines).collect()
 }
 
-/// A spreadsheet would run a cell that begins like a formula, even in quotes, so that gets an apostrophe.
+/// Quotes a CSV cell. A spreadsheet would evaluate a cell that begins like a formula, even in quotes, so such
+/// a cell gets a leading apostrophe.
 fn quoted(text: &str) -> String {
     let is_formula = text.trim_start().starts_with(['=', '+', '-', '@']) || text.starts_with(['\t', '\r']);
     format!("\"{}{}\"", if is_formula { "'" } else { "" }, text.replace('"', "\"\""))

@@ -12,7 +12,7 @@ pub(super) const PAYLOAD_BYTES_MAX: usize = 16 << 10;
 /// The limit is per sender and topic, so that one peer cannot displace the others' messages.
 const WAITING_MAX: usize = 32;
 
-/// Who a message is for. The numbers are on the wire.
+/// The component that a message is for. The numbers are part of the wire format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Topic {
     /// Probes and their replies. The replica agent consumes them.
@@ -23,7 +23,7 @@ pub enum Topic {
     Healing = 2,
     /// The console.
     Console = 3,
-    /// Heartbeats that say who reaches whom.
+    /// Heartbeats that report which nodes reach each other.
     Split = 4,
     /// Measurements for adaptation, and shares of permitted switches.
     Adapt = 5,
@@ -82,7 +82,7 @@ impl Mail {
         &self.inboxes[topic as usize].bell
     }
 
-    /// Queues a message. If too many of its sender are waiting, the oldest of them is dropped.
+    /// Queues a message. If too many from the same sender are waiting, the oldest of them is dropped.
     pub fn deliver(&self, from: NodeId, topic: Topic, payload: &[u8]) {
         let inbox = &self.inboxes[topic as usize];
         let mut waiting = lock(&inbox.waiting);

@@ -24,13 +24,14 @@ pub struct Detection {
     /// Messages from the admin threads of other nodes.
     pub mail: Mail,
     pub calls: calls::Calls,
-    /// From the replica agent of shard 0, which rings `measured`. It probes only if the queue has a consumer.
+    /// Measurement windows from the replica agent of shard 0, which rings `measured`. The agent probes only
+    /// if the queue has a consumer.
     pub windows: Queue<Window>,
-    /// The same for adaptation.
+    /// Like `windows`, for adaptation.
     pub adapt_windows: Queue<Window>,
     pub measured: Bell,
     pub activity: Activity,
-    /// A user's scores, and for how long each counts.
+    /// Scores posted by a user, and how long each is valid.
     pub posted: Queue<(NodeId, f32, Duration)>,
     pub report: Latest<Report>,
     history: Mutex<History>,

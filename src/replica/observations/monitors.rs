@@ -34,7 +34,8 @@ impl Reports {
         view.monitors = reports.keys().cloned().collect();
         let mut newest: Vec<_> = reports.values().collect();
         newest.arrange_by_key(|(at, _)| std::cmp::Reverse(*at));
-        // A report can be seconds old, so it counts only for members that this node's side has no news of.
+        // A report can be seconds old, so it is used only for members that this node's side knows nothing
+        // about.
         let known: BTreeSet<u32> =
             view.observations.iter().flat_map(|row| row.linked.iter().chain([&row.node])).copied().collect();
         let rows = newest.into_iter().flat_map(|(_, rows)| rows).filter(|row| !known.contains(&row.node));

@@ -1,4 +1,4 @@
-//! [`Connectivity`]: the sides of a partition, derived from what each member observes. Members are named by their ids.
+//! [`Connectivity`]: the sides of a network split, derived from what each member observes. Members are identified by their ids.
 
 use quorate_core::base::{Arrange, SortedMap};
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,6 @@ pub struct Observation {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Side {
-    /// Its members.
     pub nodes: BTreeSet<u32>,
     /// Whether one of them has links to a quorum of group 1.
     pub has_quorum: bool,
@@ -38,11 +37,11 @@ pub struct CutLink {
     pub is_one_way: bool,
 }
 
-/// Who reaches whom, as one node knows it.
+/// Which members reach each other, as one node knows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Connectivity {
-    /// That node.
+    /// The node whose view this is.
     pub node: u32,
     /// All members.
     pub members: BTreeSet<u32>,
@@ -50,11 +49,12 @@ pub struct Connectivity {
     pub voters: BTreeSet<u32>,
     /// How many of them make a quorum.
     pub quorum: usize,
-    /// What the rest is derived from. While all members are linked, only the node's own is listed.
+    /// The input from which the other fields are derived. While all members are connected, only the node's
+    /// own observation is listed.
     pub observations: Vec<Observation>,
     /// The outside monitors that have reported recently.
     pub monitors: Vec<String>,
-    /// The sides, largest first. There is one unless the cluster is partitioned.
+    /// The sides, largest first. There is only one unless the network is split.
     pub sides: Vec<Side>,
     /// The missing links within a side, and all that are known to be cut in one direction only.
     pub cut_links: Vec<CutLink>,
@@ -67,7 +67,8 @@ pub struct Connectivity {
 }
 
 impl Connectivity {
-    /// Derives the sides and what follows from `observations`. Of two observations by one member, the first counts.
+    /// Derives the sides and the other fields from `observations`. If a member has two observations, the
+    /// first counts.
     #[must_use]
     pub fn analysed(mut self) -> Connectivity {
         let mut rows: SortedMap<u32, Observation> = SortedMap::new();
@@ -112,7 +113,8 @@ impl Connectivity {
         self
     }
 
-    /// Combines the views of several nodes, as an observer outside the cluster can. What a node says of itself comes first.
+    /// Combines the views of several nodes, as an observer outside the cluster would. A node's own
+    /// observation takes precedence.
     pub fn merged<'a>(views: impl Iterator<Item = &'a Connectivity> + Clone) -> Option<Connectivity> {
         let first = views.clone().max_by_key(|view| view.has_quorum)?;
         let own = views.clone().filter_map(Connectivity::own);
@@ -138,7 +140,7 @@ impl Connectivity {
         self.sides.len() == 1 && self.cut_links.is_empty() && self.unreachable.is_empty()
     }
 
-    /// Says that the node is cut off from a quorum, if it is.
+    /// Returns a message if the node is cut off from a quorum.
     pub fn cut_off(&self) -> Option<String> {
         let (side, voters, quorum) = (self.own_side(), self.voters.len(), self.quorum);
         let reached = side.intersection(&self.voters).count();
@@ -174,7 +176,8 @@ impl Connectivity {
 mod tests {
     use super::*;
 
-    /// What node 1 of five concludes. Each row is an observer, the members linked to it, and those that it only hears.
+    /// The view of node 1 of five. Each row is an observer, the members connected to it, and those from which
+    /// it only receives datagrams.
     fn seen(rows: &[(u32, &[u32], &[u32])]) -> Connectivity {
         let set = |nodes: &[u32]| nodes.iter().copied().collect();
         let observations = rows.iter().map(|(node, linked, hears)| Observation {
@@ -195,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_link_is_told_from_a_member_that_nobody_reaches() {
+    fn a_cut_link_is_distinguished_from_an_unreachable_member() {
         assert!(seen(&[(1, &[2, 3, 4, 5], &[])]).lines().is_empty());
         let view = seen(&[(1, &[3, 4], &[]), (3, &[1, 2, 4], &[]), (9, &[5], &[])]);
         let cut = "cut link: nodes 1 and 2 are running, but not connected";
@@ -214,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn the_views_of_both_sides_merge_into_a_partition() {
+    fn the_views_of_both_sides_merge_into_a_network_split() {
         let minority = seen(&[(1, &[2], &[]), (2, &[1], &[])]);
         assert_eq!(minority.lines(), ["side 1: nodes 1, 2 (no quorum)", "nobody reaches nodes 3, 4, 5"]);
         let majority = Connectivity { node: 3, ..seen(&[(3, &[4, 5], &[])]) }.analysed();

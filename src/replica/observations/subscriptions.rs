@@ -1,4 +1,4 @@
-//! [`Subscriptions`]: connects the front ends' numbers of subscribers with the peer links of the first shard.
+//! [`Subscriptions`]: exchanges the front ends' subscriber counts with peers, over the first shard's connections.
 
 use super::Topic;
 use quorate_core::base::{Body, Instant, NodeId, level};
@@ -12,9 +12,9 @@ use std::sync::Arc;
 
 pub struct Subscriptions {
     hub: Hub,
-    /// Of nodes and native clients.
+    /// The connections to nodes and native clients.
     links: BTreeMap<NodeId, PeerCounters>,
-    /// When `send` is due without news.
+    /// When `send` is due even if nothing has changed.
     pub deadline: Option<Instant>,
 }
 
@@ -34,7 +34,8 @@ impl Subscriptions {
         self.hub.has_subscription_news() || self.deadline.is_some_and(|at| at <= now)
     }
 
-    /// Witnesses get no messages to deliver, and older releases would never acknowledge.
+    /// Chooses the peers to exchange counts with. Witnesses have no messages to deliver, and older releases
+    /// would never acknowledge.
     pub fn choose_peers(&self, me: NodeId, membership: &Membership) {
         let nodes = membership.nodes().without(membership.witnesses);
         let peers = self.links.iter().filter(|(id, link)| {
@@ -50,7 +51,7 @@ impl Subscriptions {
             self.hub.share_subscriptions(now, |to, payload| send(to, Topic::Subscriptions.wrap(&payload)));
     }
 
-    /// Returns the reply.
+    /// Handles a peer's message, and returns the reply.
     pub fn receive(&self, now: Instant, from: NodeId, payload: &[u8]) -> Option<Body> {
         self.hub.receive_subscriptions(now, from, payload).map(|reply| Topic::Subscriptions.wrap(&reply))
     }

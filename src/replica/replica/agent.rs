@@ -1,7 +1,8 @@
-//! The replica as an agent: one shard between its rings.
+//! [`ReplicaAgent`]: connects one shard to the ring buffers of the other agents.
 //!
-//! It does no I/O of its own. What must not be lost (records, decisions, answers) waits here when a ring is full, and no input is
-//! taken meanwhile; what is weak by contract (messages to peers) is dropped and counted.
+//! The agent does no I/O. Output that must not be lost (log records, committed entries, answers) waits here
+//! when a ring is full, and no input is taken meanwhile. Messages to peers, which may be lost anyway, are
+//! dropped and counted.
 
 mod admin_requests;
 mod compaction;
@@ -71,40 +72,40 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
 
-/// Most inputs of each ring in a turn.
+/// The most inputs taken from each ring in a turn.
 const TURN_INPUTS_MAX: usize = 256;
 
-/// Snapshot errands that wait for the keeper before no input is taken; it is slow on purpose.
+/// With this many requests waiting for the snapshot manager, no input is taken. The manager is deliberately
+/// slow.
 const KEEPS_WAITING_MAX: usize = 64;
 
 /// Reads whose id has this bit are the node's own probes, not a client's.
 const PROBE: u64 = 1 << 63;
 
-/// What the service plane asks of the replica.
+/// A request from the admin endpoint to the replica.
 pub enum Question {
-    /// Could a linearizable read be made that begins now?
+    /// Check whether a linearizable read can be served now.
     Read(Probe),
-    /// Let another replica lead.
+    /// Transfer leadership to another replica.
     Transfer {
-        /// Which; `None` for whoever is furthest.
-        to: Option<NodeId>,
-        /// Told what came of it, in a sentence either way.
-        answer: Verdict,
-    },
-    /// Like `Transfer`, for any group of this shard.
-    TransferIn {
-        /// The group.
-        group: GroupId,
-        /// The new leader; `None` for the follower that is furthest.
+        /// The new leader; `None` for the follower that is furthest ahead.
         to: Option<NodeId>,
         /// Receives the outcome.
         answer: Verdict,
     },
-    /// Have an operator's amendment ordered.
+    /// Like `Transfer`, for any group of this shard.
+    TransferIn {
+        group: GroupId,
+        /// The new leader; `None` for the follower that is furthest ahead.
+        to: Option<NodeId>,
+        /// Receives the outcome.
+        answer: Verdict,
+    },
+    /// Order a reconfiguration request that the operator has signed.
     ReconfigureSigned {
         /// The signed batch that carries the reconfiguration request.
         batch: Batch,
-        /// Told whether it is on its way.
+        /// Receives whether the request was submitted.
         answer: Verdict,
     },
     /// Advance groups of this shard towards the members that the catalog gives them.
@@ -113,18 +114,17 @@ pub enum Question {
     Members(Box<dyn FnOnce(Observed) + std::marker::Send>),
     /// Take one step of a change of group 1's members by joint consensus (`members::plan`). Only the leader's shard 0 can.
     Reconfigure {
-        /// The request.
         batch: Batch,
-        /// Only check it.
+        /// Only validate the request.
         is_dry_run: bool,
-        /// Told whether it was appended, or would be.
+        /// Receives whether the request was appended, or would be.
         answer: Box<dyn FnOnce(Result<(), Rejected>) + std::marker::Send>,
     },
-    /// Hand over every leadership of this shard and take none, or end that.
+    /// Give up all leadership on this shard and accept none, or allow leading again.
     Eligible {
         /// Whether this node may lead.
         is_eligible: bool,
-        /// Called once the replicas know.
+        /// Called once the replicas have been updated.
         answer: Probe,
     },
     /// Send a message to the admin threads of other nodes (`detect::Mail`).
@@ -136,18 +136,17 @@ pub enum Question {
     },
     /// Pass on a packet between an eventual replica and its peer, one of which has left the cluster.
     Relay {
-        /// The group.
         group: GroupId,
         /// The other node.
         peer: NodeId,
-        /// What that one has sent.
+        /// The packet from `peer`, if any.
         packet: Option<Packet>,
-        /// Receives the next packet for it.
+        /// Receives the next packet for `peer`.
         answer: Box<dyn FnOnce(Option<Packet>) + std::marker::Send>,
     },
     /// Stop serving clients as in an orderly shutdown, and keep replicating.
     Leave,
-    /// Hold another key, to sign with once the members list it.
+    /// Add a signing key, to be used once the membership lists it.
     Hold(SigningKey),
     /// Follow a committed membership of group 1, if it is newer.
     Notice(Box<quorate_core::wire::members::Membership>),
@@ -155,29 +154,29 @@ pub enum Question {
     Excuse {
         /// The members, which are down.
         nodes: NodeSet,
-        /// Told whether this node will.
+        /// Receives whether this node will vote.
         answer: Verdict,
     },
 }
 
-/// Asks for one linearizable read; called when it could be made, dropped when it could not.
+/// A callback for one linearizable read. It is called if the read succeeds, and dropped otherwise.
 pub type Probe = Box<dyn FnOnce() + std::marker::Send>;
-/// Hears what became of a transfer, or of an amendment.
+/// A callback for the outcome of an admin request, described in a sentence either way.
 pub type Verdict = Box<dyn FnOnce(Result<String, String>) + std::marker::Send>;
 
 /// Lets a program that embeds or simulates the node observe the replica and deliver messages to it.
 pub trait Tap: std::marker::Send {
-    /// Sees the effects of each burst before other agents do.
+    /// Sees the effects of each turn before other agents do.
     fn observe(&mut self, effects: &mut Effects);
     /// Sees what the store of an eventual group passes to its core.
     fn observe_packet(&mut self, _group: GroupId, _packet: &Packet) {}
-    /// May take messages away before they are framed. Their groups carry the tags of their eras.
+    /// May remove messages before they are framed. Their group ids are tagged with their eras.
     fn divert(&mut self, _outgoing: &mut Vec<Outgoing>) {}
-    /// The next message to take as a peer's.
+    /// The next message to inject as if a peer had sent it.
     fn next_message(&mut self, now: Instant) -> Option<Opened>;
 }
 
-/// The ends of the rings and channels that meet in this agent.
+/// This agent's ends of the rings and channels.
 pub struct Ports {
     /// Verified messages from `auth::open`.
     pub opened: Consumer<Opened>,
@@ -187,11 +186,11 @@ pub struct Ports {
     pub fetched: Consumer<LogFetched>,
     /// State digests and requests from the store.
     pub feedback: Consumer<Feedback>,
-    /// From the keeper of snapshots.
+    /// Results from the snapshot manager.
     pub kept: Consumer<Kept>,
     /// Requests from the admin endpoint.
     pub questions: Receiver<Question>,
-    /// Outgoing messages, to `auth::stop_slot`.
+    /// Outgoing messages, to the `seal` agent, which authenticates them.
     pub outgoing: Producer<Outgoing>,
     /// Records for the log to write.
     pub records: Producer<Stored>,
@@ -199,35 +198,36 @@ pub struct Ports {
     pub fetches: Producer<LogFetch>,
     /// Committed entries, reads and digest requests for the store.
     pub decided: Producer<Decided>,
-    /// To the keeper of snapshots, and what wakes it.
+    /// Requests to the snapshot manager.
     pub keeps: Producer<Keep>,
     /// Wakes the snapshot manager after a push to `keeps`.
     pub manager_bell: Arc<dyn Doorbell>,
     /// Answers for clients, to `front::reply`.
     pub answers: Producer<Answer>,
-    /// Who is in the group: what this agent says of it, all others know.
+    /// The current membership, which this agent publishes for all others.
     pub membership: SharedMembership,
 }
 
-/// The numbers that flow back to this agent.
+/// The shared counters that this agent reads from other agents.
 pub struct ObservedState {
-    /// The log's watermark: a ticket.
+    /// The ticket up to which the log is durable.
     pub durable: SharedCounter,
-    /// Records count before the log has them: whoever chose that may lose what was acknowledged.
+    /// Whether records count as durable before they are on disk. With this setting, acknowledged writes can
+    /// be lost.
     pub is_volatile: bool,
     /// Bytes that the log can still take; `u64::MAX` while its disk is not full.
     pub log_space: SharedCounter,
-    /// The store's newest slot.
+    /// The store's last applied slot.
     pub applied: SharedCounter,
     /// The store's logical bytes.
     pub memory: SharedCounter,
     /// The store's next expiry, in ms since the epoch; `u64::MAX` for none.
     pub due: SharedCounter,
-    /// The newest sequence of this node's own front that the store has seen take effect.
+    /// The sequence number of the last batch from this node's front end that the store has applied.
     pub settled: SharedCounter,
-    /// Of everybody who is, or may come to be, a peer: `lost` is heard, and `blocked_peers` told.
+    /// The counters of every possible peer. This agent reads `lost` and publishes which peers it has blocked.
     pub peers: Vec<(NodeId, PeerCounters)>,
-    /// 1 once the node is going down.
+    /// 1 once the node is shutting down.
     pub drain: SharedCounter,
 }
 
@@ -249,17 +249,17 @@ pub struct Surroundings {
     pub subscriptions: Option<Subscriptions>,
 }
 
-/// One shard between its rings.
+/// Runs one shard between its input and output rings.
 pub struct ReplicaAgent {
     shard: Shard<Engine>,
     ports: Ports,
     selections: Selections,
     observed: ObservedState,
-    /// The numbers of group 1 and of the shard as a whole.
+    /// The counters of group 1 and of the shard as a whole.
     status: ReplicaStatus,
-    /// The numbers of each hosted group.
+    /// The counters of each hosted group.
     progress: SortedMap<GroupId, Progress>,
-    /// The groups whose store is behind their core, and group 1. Only their stores' numbers are polled.
+    /// Group 1 and the groups whose store is behind their core. Only these stores' counters are polled.
     applying: Applying,
     hosting: Hosting,
     switches: switching::Switches,
@@ -268,22 +268,23 @@ pub struct ReplicaAgent {
     blocked_peers: SortedMap<(GroupId, NodeId), Instant>,
     effects: Effects,
     waiting: Waiting,
-    /// No input was taken then, because a ring was full.
+    /// Set to the time of the last turn if that turn took no input because a ring was full.
     blocked_at: Option<Instant>,
     /// The time of the last turn.
     now: Instant,
     lost_seen: Vec<u64>,
-    /// The places in `observed.peers` of the peers that there are.
-    near: Vec<usize>,
-    /// The version of the roster that `near` was made from.
+    /// The indexes in `observed.peers` of the current peers.
+    current_peers: Vec<usize>,
+    /// The version of the membership from which `current_peers` was computed.
     membership_seen: u64,
     /// The peers with a live link, once there are several groups.
     linked: NodeSet,
-    /// The epoch and its last slot, as last told.
+    /// The epoch and its last slot, as last published.
     epoch: Option<(u64, Option<Slot>)>,
     following: members::Following,
     durable_seen: u64,
-    /// The newest ticket that the shard holds for durable: `durable_seen`, or ahead of it where records count at once.
+    /// The newest ticket that the shard treats as durable: `durable_seen`, or a later one if `is_volatile` is
+    /// set.
     counted: u64,
     /// See `Log::must_sync`.
     must_sync: SharedCounter,
@@ -298,7 +299,7 @@ pub struct ReplicaAgent {
     transfers: SortedMap<GroupId, admin_requests::Transfer>,
     counts: Counts,
     classes: ClassMetrics,
-    /// Nanoseconds that batches of the front waited for a turn.
+    /// Nanoseconds that the front end's batches waited for a turn.
     queue: Histogram<u64>,
     faults: Vec<(Fault, u64)>,
     monitor: Monitor,
@@ -309,7 +310,7 @@ pub struct ReplicaAgent {
     failure: Option<String>,
 }
 
-/// The group at which this agent's end of each ring stands.
+/// The currently selected group on each ring that carries values of several groups.
 #[derive(Default)]
 struct Selections {
     requests: Selection,
@@ -318,7 +319,7 @@ struct Selections {
 }
 
 impl ReplicaAgent {
-    /// `shard` has its groups, recovered. `observed` and `status` hold the numbers of group 1.
+    /// `shard` must already have its recovered groups. `observed` and `status` hold the counters of group 1.
     pub fn new(
         mut shard: Shard<Engine>,
         ports: Ports,
@@ -351,7 +352,7 @@ impl ReplicaAgent {
             blocked_at: None,
             now: Instant::ZERO,
             lost_seen,
-            near: Vec::new(),
+            current_peers: Vec::new(),
             membership_seen: 0,
             linked: NodeSet::default(),
             epoch: None,
@@ -389,13 +390,12 @@ impl ReplicaAgent {
     pub fn set_tap(&mut self, tap: Box<dyn Tap>) {
         self.tap = Some(tap);
     }
-    /// The cores of its groups.
     pub fn shard_mut(&mut self) -> &mut Shard<Engine> {
         &mut self.shard
     }
 
-    /// Takes in the numbers that have moved. Returns how many.
-    fn hear(&mut self, now: Instant, wall: Stamp) -> usize {
+    /// Processes changes in the shared counters. Returns how many there were.
+    fn poll_counters(&mut self, now: Instant, wall: Stamp) -> usize {
         let mut count = self.advance_switches(now, wall);
         let durable = self.observed.durable.get();
         if self.durable_seen < durable {
@@ -403,9 +403,9 @@ impl ReplicaAgent {
             self.count_durable(now, durable);
             count += 1;
         }
-        count += self.hear_disks(now, wall);
+        count += self.poll_disks(now, wall);
         count += self.host(now);
-        count += self.hear_stores(now);
+        count += self.poll_stores(now);
         let changed = self.hear_links(now);
         count += changed + self.monitor(now, wall, 0 < changed);
         if !self.draining && self.observed.drain.get() != 0 {
@@ -416,17 +416,18 @@ impl ReplicaAgent {
         count
     }
 
-    /// Tells the groups of links that have changed or lost messages. Returns how many events there were.
+    /// Notifies the groups of links that have changed or lost messages. Returns the number of events.
     fn hear_links(&mut self, now: Instant) -> usize {
         if let Some(current) = self.ports.membership.news(&mut self.membership_seen) {
             let peers = self.observed.peers.iter().enumerate();
-            self.near = peers.filter(|(_, (id, _))| current.is_linked(*id)).map(|(place, _)| place).collect();
+            self.current_peers =
+                peers.filter(|(_, (id, _))| current.is_linked(*id)).map(|(place, _)| place).collect();
             self.following.is_witness = current.membership.witnesses.contains(self.shard.origin().node);
             self.review_subscription_peers();
         }
         let mut lost = NodeSet::default();
         let mut linked = NodeSet::default();
-        for &place in &self.near {
+        for &place in &self.current_peers {
             let (peer, counters) = &self.observed.peers[place];
             let losses = counters.lost.get();
             if self.lost_seen[place] != losses {
@@ -444,7 +445,7 @@ impl ReplicaAgent {
         for peer in before.without(linked).iter() {
             self.probing.sensor.count_reset(peer.0);
         }
-        self.greet_members(linked.without(before), lost);
+        self.send_members_to_new_peers(linked.without(before), lost);
         let is_news = self.is_shared() && self.shard.links(now, linked);
         if is_news {
             self.send_catalog(linked.without(before));
@@ -524,7 +525,7 @@ impl ReplicaAgent {
                 | forward::Message::Replied(forward::Reply { lane: LEVEL_LANE, .. })),
             ) if opened.group == GROUP_ONE && self.confirm_level(opened.from, message) => return,
             Message::Forward(_) => (),
-            // A crash-tolerant core takes every sender for a node.
+            // A crash-tolerant core assumes that every sender is a node.
             _ if quorate_core::limits::is_client(opened.from)
                 && opened.group == GROUP_ONE
                 && self.has_learners() =>
@@ -545,8 +546,9 @@ impl ReplicaAgent {
         self.shard.receive(now, wall, opened);
     }
 
-    /// Takes what the keeper says. Also while errands wait for it: it may be waiting for this replica to listen, and each of its answers
-    /// leaves at most one errand behind.
+    /// Processes results from the snapshot manager. This also runs while requests are waiting for the
+    /// manager, because the manager may itself be blocked on this ring. Each result causes at most one new
+    /// request.
     fn take_kept(&mut self, now: Instant) -> usize {
         let mut count = 0;
         while let Some(kept) = self.ports.kept.pop() {
@@ -582,7 +584,7 @@ impl ReplicaAgent {
         }
     }
 
-    /// Ends a burst.
+    /// Ends a turn.
     fn settle(&mut self, now: Instant, clock: Stamp, driver: &dyn Driver) {
         loop {
             let mut fresh = || read_clock::read(&mut self.clock_guard, driver);
@@ -600,7 +602,7 @@ impl ReplicaAgent {
             let is_volatile = self.observed.is_volatile && !self.require_sync();
             self.hand_over();
             self.publish(now);
-            // Whoever ends in order waits for the log after all.
+            // A graceful shutdown waits for the log even with `is_volatile`.
             let counts_at_once = is_volatile && !self.draining;
             let has_counted = counts_at_once && self.count_durable(now, self.shard.handed().0);
             // A batch that was answered may have made space for one in a backlog.
@@ -625,7 +627,7 @@ impl ReplicaAgent {
         self.shard.deadline().into_iter().chain(of_remotes).chain(self.switches.deadline()).min()
     }
 
-    /// Everything up to this ticket counts as durable. Whether that is news.
+    /// Treats everything up to this ticket as durable. Returns whether the ticket is new.
     fn count_durable(&mut self, now: Instant, ticket: u64) -> bool {
         let is_news = self.counted < ticket;
         if is_news {
@@ -649,7 +651,8 @@ impl Agent for ReplicaAgent {
     fn name(&self) -> &'static str {
         "replica"
     }
-    /// Arms the groups' deadlines: a node that hears of nobody, such as the only one of its cluster, must come to an election too.
+    /// Arms the groups' deadlines, so that a node that receives no messages, such as the only one in its
+    /// cluster, still starts an election.
     fn start(&mut self, _slot: u8, driver: &mut dyn Driver) -> io::Result<()> {
         self.now = driver.now();
         self.publish_members();
@@ -667,7 +670,7 @@ impl Agent for ReplicaAgent {
             return 0;
         }
         let mut count = if self.waiting.keeps.len() < KEEPS_WAITING_MAX {
-            let observed = self.hear(now, wall);
+            let observed = self.poll_counters(now, wall);
             self.correct_clock(now, wall);
             observed + self.take(now, wall, || driver.fresh())
         } else {
@@ -687,11 +690,12 @@ impl Agent for ReplicaAgent {
         if !self.transfers.is_empty() && self.end_transfers(now) {
             self.settle(now, wall, driver);
         }
-        // A time-out alone is work too: what it has brought about is for other agents, perhaps on other cores.
+        // A timeout counts as work too, because it may have produced output for other agents, possibly on
+        // other cores.
         count.max(1)
     }
     fn deadline(&self) -> Option<Instant> {
-        // While a ring is full a time-out that is due could do nothing: its core would burn until there is room.
+        // While a ring is full, a due timeout cannot be handled, and reporting it would make the thread spin.
         if let Some(at) = self.blocked_at {
             return Some(at.after(FULL_PAUSE));
         }

@@ -1,4 +1,4 @@
-//! [`Applying`]: the groups whose stores the replica waits for.
+//! [`Applying`]: the groups whose store has not yet applied all committed entries.
 
 use quorate_core::base::{GroupId, SortedSet};
 

@@ -1,28 +1,31 @@
-//! Whether a node that has just started still brings its store up to what its log holds.
+//! Tracks whether a node that has just started is still replaying its log into its store.
 
 use quorate_core::base::Slot;
 
-/// Slots by which a store may be behind and still be called loaded: it is there before a command that waits would notice.
+/// A store that is at most this many slots behind counts as loaded, because it catches up before a waiting
+/// command would notice.
 const BEHIND_MAX: u64 = 1024;
 
-/// From the start of a node until its store has come to what its log held then.
+/// The state of the replay, from the start of a node until its store reaches the end of the log as it was at
+/// the start.
 #[derive(Clone, Copy, Debug)]
 pub struct CatchUp {
-    /// The newest slot of the log at the start. Some of it may never be decided.
+    /// The newest slot of the log at the start. Some of those entries may never be committed.
     begun_at: Slot,
     done: bool,
 }
 
 impl CatchUp {
-    /// The log ends at `last`.
+    /// `last` is the log's last slot.
     pub fn new(last: Slot) -> CatchUp {
         CatchUp { begun_at: last, done: false }
     }
 
-    /// Whether commands must be told that the node is loading: the group has a leader or needs none, and the store is far
-    /// behind. Without a leader nothing can be loaded, and they are told that. Over once and for all when the store has come up.
+    /// Whether commands must be refused because the node is loading: the group has a leader or needs none,
+    /// and the store is far behind. Without a leader nothing can be loaded, and commands get that error
+    /// instead. Once the store has caught up, this stays false.
     pub fn is_loading(&mut self, can_serve: bool, commit: Slot, last: Slot, applied: Slot) -> bool {
-        // What another leader has cut from the log since is not waited for.
+        // Do not wait for entries that a new leader has since truncated.
         let goal = commit.max(self.begun_at.min(last));
         let behind = applied.0 + BEHIND_MAX < goal.0;
         self.done |= can_serve && !behind;
@@ -34,7 +37,8 @@ impl CatchUp {
 mod tests {
     use super::*;
 
-    /// Each step: does somebody lead, commit, last, applied, and whether the node loads.
+    /// Each step has: whether there is a leader, commit, last, applied, and whether the node should be
+    /// loading.
     fn check(begun_at: u64, steps: &[(bool, u64, u64, u64, bool)]) {
         let mut catch_up = CatchUp::new(Slot(begun_at));
         for &(leader, commit, last, applied, expected) in steps {
@@ -44,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_loads_from_its_first_leader_on_until_the_store_has_come_up_and_never_again() {
+    fn a_node_is_loading_only_from_its_first_leader_until_the_store_catches_up() {
         check(
             9_000,
             &[
@@ -59,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_cut_from_the_log_and_what_is_little_is_not_waited_for() {
+    fn truncated_entries_and_a_small_lag_are_not_waited_for() {
         check(9_000, &[(true, 0, 9_000, 0, true), (true, 10, 10, 10, false)]);
         check(500, &[(true, 0, 500, 0, false)]);
         check(0, &[(true, 0, 0, 0, false)]);

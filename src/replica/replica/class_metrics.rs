@@ -11,14 +11,15 @@ use quorate_core::base::{GROUP_ONE, GroupId, Instant, Origin, SortedMap};
 use quorate_core::wire::hop::{Answer, Decided, Demand, Failure};
 use quorate_runtime::meter::Report;
 
-/// A batch that a snapshot settles is never seen again. So all pending batches are forgotten once there are this many.
+/// A batch whose outcome is covered by a snapshot is never seen again, so all pending batches are forgotten
+/// once there are this many.
 const PENDING_MAX: usize = 16 << 10;
 const KINDS: [&str; 2] = ["write", "read"];
 const WRITE: usize = 0;
 const READ: usize = 1;
 
 struct Class {
-    /// By `KINDS`.
+    /// Indexed like `KINDS`.
     submitted: [u64; 2],
     failed: [u64; 2],
     commit_nanos: Histogram<u64>,
@@ -56,7 +57,7 @@ impl ClassMetrics {
         self.pending.insert((group, *sequence), *left);
     }
 
-    /// Counts the outcomes among the effects of a burst. `own` is the origin of this shard's batches.
+    /// Counts the outcomes among the effects of a turn. `own` is the origin of this shard's batches.
     #[inline]
     pub fn observe(&mut self, now: Instant, own: Origin, effects: &Effects) {
         if !self.pending.is_empty() {

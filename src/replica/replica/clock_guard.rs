@@ -6,15 +6,15 @@ use quorate_core::base::{Instant, NodeId, Stamp};
 use quorate_runtime::config::Resolved;
 use std::time::Duration;
 
-/// A smaller growth of the time spent suspended is an error of measurement.
+/// A smaller increase in the time spent suspended is treated as measurement error.
 const SUSPEND_MIN: Duration = Duration::from_millis(1);
 /// A leap of the wall clock by this much may follow a pause of the virtual machine that the monotonic clock missed.
 const LEAP_MS_MIN: i64 = 50;
-/// The longest interval over which a peer's clock is compared with the own one.
+/// The longest interval over which a peer's clock is compared with the local one.
 const WINDOW: Duration = Duration::from_secs(10);
 /// How much the delays of two reports may differ.
 const JITTER_MS: u64 = 250;
-/// Leases stay off for this long after the last bad sign.
+/// Leases stay off for this long after the last sign of a bad clock.
 const OFF_FOR: Duration = Duration::from_secs(10);
 
 /// The limits that the operator has stated.
@@ -48,7 +48,7 @@ pub(super) struct ClockGuard {
     pub bounds: ClockBounds,
     last: Option<Reading>,
     trusted_since: Instant,
-    /// The start of each linked peer's window, and its clock then.
+    /// For each connected peer: when its comparison window began, and its clock at that time.
     windows: Vec<(NodeId, Instant, Stamp)>,
     off_until: Instant,
 }
@@ -59,7 +59,8 @@ impl ClockGuard {
         ClockGuard { bounds, last: None, trusted_since, windows: Vec::new(), off_until }
     }
 
-    /// Since when the monotonic clock is known not to have stood still. `now` is read after `reading`.
+    /// The instant since which the monotonic clock is known not to have stopped. `now` must be read after
+    /// `reading`.
     pub fn trusted_since(&mut self, now: Instant, reading: Reading) -> Instant {
         let last = self.last.unwrap_or(reading);
         let has_leapt = LEAP_MS_MIN <= reading.wall_offset_ms.wrapping_sub(last.wall_offset_ms);
@@ -71,7 +72,8 @@ impl ClockGuard {
         self.trusted_since
     }
 
-    /// Compares the clocks of the linked members with the own ones. Returns whether leases may be used.
+    /// Compares the clocks of the connected members with the local clocks. Returns whether leases may be
+    /// used.
     pub fn compare(
         &mut self,
         now: Instant,
@@ -109,7 +111,7 @@ mod tests {
     fn at(seconds: u64) -> Instant {
         Instant::ZERO.after(Duration::from_secs(seconds))
     }
-    /// The seconds in which leases are off, beside a peer with this clock.
+    /// The seconds in which leases are off, given a peer with this clock.
     fn off(peer_ms: impl Fn(u64) -> u64) -> Vec<u64> {
         let mut guard = guard();
         let is_off = |second: &u64| {

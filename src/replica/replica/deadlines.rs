@@ -1,11 +1,12 @@
-//! The next time-out over all groups of a shard.
+//! Tracks the next timeout over all groups of a shard.
 
 use quorate_core::base::{GroupId, Instant, SortedMap, SortedSet};
 
-/// Exact: a deadline that has moved wakes nobody. Most slots of a PBFT group have one for a moment, which is soon replaced by a later one.
+/// The deadline of each group. A replaced deadline is removed, so it causes no spurious wakeup. That matters
+/// because most slots of a PBFT group set a deadline that is soon replaced by a later one.
 #[derive(Default)]
 pub struct Deadlines {
-    /// Invariant: the same as `of`, by time.
+    /// Invariant: has the same entries as `of`, ordered by time.
     due: SortedSet<(Instant, GroupId)>,
     of: SortedMap<GroupId, Instant>,
 }
@@ -23,7 +24,7 @@ impl Deadlines {
         }
     }
 
-    /// A group whose deadline has come; it is disarmed.
+    /// Disarms and returns a group whose deadline has passed.
     pub fn pop_due(&mut self, now: Instant) -> Option<GroupId> {
         let (_, group) = self.due.first().copied().filter(|(at, _)| *at <= now)?;
         self.set(group, None);

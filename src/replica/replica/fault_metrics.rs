@@ -7,7 +7,8 @@ use quorate_consensus::{Fault, FaultKind};
 use quorate_core::base::{GroupId, NodeId, NodeSet};
 use quorate_runtime::meter::Report;
 
-/// Makes the list of label values and the function that picks one from the same words, so that the list cannot miss a kind.
+/// Generates the list of label values and the function that picks one from the same identifiers, so that the
+/// list cannot miss a kind.
 macro_rules! fault_kinds {
     ($($kind:ident)*) => {
         const FAULT_KINDS: &[&str] = &[$(stringify!($kind)),*];

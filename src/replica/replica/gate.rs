@@ -1,23 +1,24 @@
-//! Holds each message that speaks of a write until that write is durable: one rule for all protocols.
+//! [`Gate`]: holds back each message that depends on a log write until that write is durable, for all protocols. A *ticket* is the sequence number of a log write.
 
 use quorate_consensus::Send;
 use quorate_core::base::{GroupId, Ticket};
 use std::collections::VecDeque;
 
-/// Messages that may wait for a write before no more entries of peers are taken: far more than all windows of a leader hold, so only a
-/// disk that stands still under a network that repeats and reorders comes to it.
+/// With this many messages waiting for a write, no more entries from peers are accepted. It far exceeds a
+/// leader's windows, so it is reached only if the disk stalls while the network duplicates and reorders
+/// messages.
 pub const HELD_MAX: usize = 2048;
 
-/// Messages in the order in which they were said, those held back until their tickets are durable.
+/// The messages that wait for their tickets to become durable, in the order in which they were produced.
 #[derive(Default)]
 pub(crate) struct Gate {
-    /// Invariant: tickets do not fall from front to back.
+    /// Invariant: tickets are non-decreasing from front to back.
     held: VecDeque<(Ticket, Send)>,
     durable: Ticket,
 }
 
 impl Gate {
-    /// Takes what was said in a burst; what speaks of nothing unwritten passes at once.
+    /// Takes the messages of a turn. Those that depend on no pending write go to `free` immediately.
     pub fn admit(&mut self, sends: &mut Vec<Send>, free: &mut Vec<Send>) {
         for send in sends.drain(..) {
             match send.after {
@@ -30,7 +31,7 @@ impl Gate {
         }
     }
 
-    /// Everything up to `durable` is on stable storage: lets go what waited for it.
+    /// Releases the messages whose tickets are at most `durable`.
     pub fn open(&mut self, durable: Ticket, free: &mut Vec<Send>) {
         assert!(self.durable <= durable, "the watermark never falls");
         self.durable = durable;
@@ -44,7 +45,7 @@ impl Gate {
         self.held.retain(|(_, send)| send.group != group);
     }
 
-    /// Whether what would add to it should wait.
+    /// Whether input that would add more messages should wait.
     pub fn is_full(&self) -> bool {
         HELD_MAX <= self.held.len()
     }

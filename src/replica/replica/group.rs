@@ -1,4 +1,4 @@
-//! One group's place in a shard: its core, the route of its front, its reads, and the leader's guards.
+//! [`GroupReplica`]: one group's state in a shard. It holds the protocol core, this node's pending writes (the *route*) and reads, and the limits that a leader enforces.
 
 use super::log_time::LogTime;
 use super::read_modes::ReadModes;
@@ -23,20 +23,22 @@ use quorate_core::wire::{Batch, Message};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// What the log keeps for itself when its disk is full: votes, floors and what says that things are durable must still fit, and the end
-/// of a segment may be left over.
+/// The space that the log reserves when its disk is full. Votes, compaction points and durability markers
+/// must still fit, and the end of a segment may be unusable.
 pub(crate) const LOG_RESERVE: u64 = 1 << 20;
 
-/// Most bytes that an entry takes in the log beside its body, in the worst case a batch of its own.
+/// The most bytes that an entry takes in the log besides its body, if it is written in a batch of its own.
 const ENTRY_COST: u64 = 2 * quorate_runtime::io::driver::ALIGN as u64;
 
-/// With less room than this, a batch that adds data is refused.
+/// With less free log space than this, a batch that adds data is refused.
 pub const LOG_SPACE_MIN: u64 = LOG_RESERVE + quorate_core::limits::BATCH_BYTES_MAX as u64 + ENTRY_COST;
 const _: () = assert!(disk::SHORT_DISK_LOG_SPACE < LOG_SPACE_MIN);
 
-/// The queueing delay where backups time the primary. They complain from twice that.
+/// The target queueing delay in protocols whose backups monitor the primary's latency. They complain at twice
+/// this delay.
 const MONITORED_DELAY: Duration = Duration::from_millis(25);
-/// Such a primary throttles an origin that has more than 64 batches open. Each round of reads is one too, and some are repeated.
+/// A monitored primary throttles an origin that has more than 64 batches outstanding. Each round of reads
+/// counts as a batch too, and some batches are resent.
 const MONITORED_BATCHES_MAX: usize = 44;
 const MONITORED_ROUNDS_MAX: u64 = 8;
 
@@ -44,14 +46,14 @@ fn is_monitored(protocol: Capabilities) -> bool {
     protocol.is_byzantine() && !protocol.is_asynchronous()
 }
 
-/// What the leader of a group keeps within bounds.
+/// The limits that a group's leader enforces.
 #[derive(Clone, Copy, Debug)]
 pub struct Guards {
     /// The store's memory bound in logical bytes; 0 for none.
     pub memory_max: u64,
-    /// Most bytes of bodies that are appended and not yet applied.
+    /// The most bytes of entry bodies that are appended but not yet applied.
     pub unapplied_bytes_max: usize,
-    /// At most one empty entry for expiry in this time.
+    /// The minimum time between two empty entries that are proposed to expire keys.
     pub expiry_pause: Duration,
 }
 
@@ -69,7 +71,8 @@ struct Proposed {
     at: Instant,
 }
 
-/// The output of a core that its own seat processes. The outbox is shared by all groups, so it is moved here after each step.
+/// The part of a core's output that its `GroupReplica` processes. The outbox is shared by all groups, so this
+/// is moved out of it after each step.
 #[derive(Default)]
 pub(super) struct Output {
     pub commits: Vec<Commit>,
@@ -88,7 +91,7 @@ impl Output {
     }
 }
 
-/// A group in a shard.
+/// One group's replica in a shard.
 pub struct GroupReplica<E> {
     /// The protocol core.
     pub engine: E,
@@ -96,7 +99,7 @@ pub struct GroupReplica<E> {
     pub(super) capabilities: Capabilities,
     /// The members, unless the core tracks them.
     pub(super) initial_members: NodeSet,
-    /// The core has received `Input::Links`.
+    /// Whether the core has received `Input::Links`.
     pub(super) knows_links: bool,
     pub(super) output: Output,
     /// The ticket of the core's newest record.
@@ -106,44 +109,48 @@ pub struct GroupReplica<E> {
     pub(super) modes: ReadModes,
     pub(super) guards: Guards,
     leader: Option<NodeId>,
-    /// The view in which `leader` is one, under `Submission::LeaderThenAll`: a view may end and the next begin within one burst.
+    /// Under `Submission::LeaderThenAll`, the view that `leader` leads. One view may end and the next begin
+    /// within a turn.
     view: u64,
-    /// Invariant: slots rise.
+    /// Invariant: slots are increasing.
     proposed: VecDeque<Proposed>,
     /// How many of `proposed` are committed.
     committed: usize,
     growth: u64,
     bytes: usize,
-    /// Up to where the store has come.
+    /// The store's last applied slot.
     pub(super) applied: Slot,
-    /// The store's logical bytes, and its next expiry, as last heard.
+    /// The store's logical size in bytes, as last reported. `due` is its next expiry.
     pub(super) memory: u64,
     due: Option<Stamp>,
     last_append: Instant,
     /// No request expires before this instant (`shard::pauses`).
     pub(super) excused_until: Instant,
-    /// Since when a store on another thread has had entries and applied none. Only Byzantine-tolerant groups keep it.
+    /// Since when a store on another thread has had entries and applied none. Tracked only in
+    /// Byzantine-tolerant groups.
     pub(super) store_busy_since: Option<Instant>,
     pub(super) contention: super::shard::contention::Contention,
     /// Nanoseconds from the proposal of an entry to its commit, at the leader.
     pub quorum: Histogram<u64>,
     trips: Trips,
     pub(super) time: LogTime,
-    /// `time` follows the entries from this slot on. An eventual log may have taken back the timestamps that it replays.
+    /// `time` follows the entries from this slot on. An eventual log may replay timestamps that it has since
+    /// revoked.
     pub(super) timed_from: Slot,
     /// This node's vote for a feature level, while it waits to be sent.
     pub(super) vote: Option<Vote>,
-    /// Its last vote that was committed.
+    /// This node's last committed vote for a feature level.
     pub(super) voted: Option<Vote>,
     /// This node's vote for a quota, while it waits to be sent.
     pub(super) quota_vote: Option<Quota>,
     pub(super) alarm_vote: Option<Alarm>,
-    /// Its files are damaged, and its core gets no input (`groups::damage`).
+    /// Whether the replica's files are damaged, so that its core gets no input (`groups::damage`).
     pub(super) is_suspended: bool,
-    /// The members whose disks are short.
+    /// The members that are low on disk space.
     pub(super) short_members: NodeSet,
     pub(super) markers: Markers,
-    /// The log holds a batch of this incarnation that this process did not make: it was resumed from a snapshot of its memory.
+    /// Whether the log holds a batch of this incarnation that this process did not create, which means that
+    /// the process was resumed from a memory snapshot.
     pub(super) is_forked: bool,
     pub(super) era: ReplicaEra,
     pub(super) routed: super::routed_reads::RoutedReads,
@@ -152,7 +159,7 @@ pub struct GroupReplica<E> {
 }
 
 impl<E: ProtocolExt> GroupReplica<E> {
-    /// A seat for `engine`, whose front is `route`.
+    /// Creates a replica for `engine`. `route` carries this node's batches.
     pub(crate) fn new(engine: E, route: Route, reads: reads::Options, guards: Guards) -> GroupReplica<E> {
         let mut linearizable = Reads::new(reads);
         if is_monitored(engine.capabilities()) {
@@ -200,18 +207,19 @@ impl<E: ProtocolExt> GroupReplica<E> {
         }
     }
 
-    /// Takes over this node's requests from the seat of the previous era. Whatever its core has not answered is asked again.
+    /// Takes over this node's requests from the replica of the previous era. Requests that the old core has
+    /// not answered are submitted again.
     pub(super) fn take_requests_of(&mut self, earlier: GroupReplica<E>) {
         self.route.take_over(earlier.route);
         self.reads.take_over(earlier.reads);
         self.modes.take_over(earlier.modes);
         self.reads.follow();
         self.modes.follow();
-        // A vote behind the seal had no effect, so `voted` starts anew.
+        // A vote after the stop slot had no effect, so `voted` is not carried over.
         self.time = earlier.time;
     }
 
-    /// Gives the core one input. `out` has entered this group.
+    /// Gives the core one input. The caller must have selected this group in `out`.
     #[inline]
     pub(super) fn step(&mut self, now: Instant, input: Input<Message>, out: &mut Outbox) {
         let before = out.last_ticket();
@@ -220,7 +228,7 @@ impl<E: ProtocolExt> GroupReplica<E> {
         }
         self.take_output(before, out);
     }
-    /// Ends the core's burst.
+    /// Ends the core's turn.
     pub(super) fn settle(&mut self, now: Instant, out: &mut Outbox) {
         let before = out.last_ticket();
         if !self.is_suspended {
@@ -235,7 +243,8 @@ impl<E: ProtocolExt> GroupReplica<E> {
         }
         self.output.take(out);
     }
-    /// The clock for this group's timestamps. A core that checks timestamps itself keeps the own clock, which Byzantine peers cannot move.
+    /// The clock for this group's timestamps. A core that validates timestamps uses the local clock, which
+    /// Byzantine peers cannot influence.
     pub(super) fn clock(&self, own: Stamp, corrected: Option<Stamp>) -> Stamp {
         if self.capabilities.is_byzantine() { own } else { corrected.unwrap_or(own) }
     }
@@ -279,7 +288,7 @@ impl<E: ProtocolExt> GroupReplica<E> {
             self.leader
         }
     }
-    /// Whether the own core takes batches now.
+    /// Whether the local core accepts batches now.
     fn may_propose(&self) -> bool {
         (self.submits_locally() || self.engine.is_leader()) && !self.era.is_empty && !self.is_suspended
     }
@@ -288,12 +297,12 @@ impl<E: ProtocolExt> GroupReplica<E> {
         (self.capabilities.reads == ReadOrdering::Local || self.leader.is_some()) && !self.era.is_empty
     }
 
-    /// Looks who leads. After a change the route and the reads begin anew.
+    /// Checks who leads. After a change, outstanding writes and reads are submitted again.
     pub(super) fn follow(&mut self) {
         let leader = self.engine.leader();
         let view = if self.rebroadcasts() { self.engine.standing().term } else { 0 };
         if self.view != view {
-            // What was proposed in the last one may have come to nothing.
+            // Proposals of the previous view may have been discarded.
             self.view = view;
             self.leader = None;
             self.route.follow(None);
@@ -322,7 +331,7 @@ impl<E: ProtocolExt> GroupReplica<E> {
         self.bytes = 0;
     }
 
-    /// Whether this replica may propose the batch, to a log that has `log_space` for so many bytes.
+    /// Checks whether this replica may propose the batch, given `log_space` free bytes in the log.
     pub(super) fn admit(&self, batch: &Batch, log_space: u64) -> Result<(), Refusal> {
         if !self.may_propose() {
             return Err(Refusal::NotLeader);
@@ -338,8 +347,8 @@ impl<E: ProtocolExt> GroupReplica<E> {
         } else {
             (self.bytes, self.proposed.len())
         };
-        let on_its_way = bytes as u64 + batches as u64 * ENTRY_COST;
-        if log_space < LOG_RESERVE + on_its_way + batch.body.len() as u64 + ENTRY_COST
+        let in_flight_bytes = bytes as u64 + batches as u64 * ENTRY_COST;
+        if log_space < LOG_RESERVE + in_flight_bytes + batch.body.len() as u64 + ENTRY_COST
             || self.lacks_space_for(log_space, batch.growth, batch.body.bytes())
         {
             return Err(Refusal::DiskFull);
@@ -350,7 +359,7 @@ impl<E: ProtocolExt> GroupReplica<E> {
         Ok(())
     }
 
-    /// The core has accepted a proposal.
+    /// Records that the core has accepted a proposal.
     pub(super) fn appended(&mut self, now: Instant, growth: u64, bytes: usize) {
         self.last_append = now;
         // A local proposal has no slot until it is decided. The route limits how many are outstanding.
@@ -358,7 +367,7 @@ impl<E: ProtocolExt> GroupReplica<E> {
             return;
         }
         let slot = self.engine.last();
-        // A leader that lost its reign and has another begins below what came to nothing.
+        // A leader that was deposed and re-elected may reuse the slots of its discarded proposals.
         while self.proposed.back().is_some_and(|p| slot <= p.slot)
             && let Some(void) = self.proposed.pop_back()
         {
@@ -372,15 +381,15 @@ impl<E: ProtocolExt> GroupReplica<E> {
         self.bytes += bytes;
         // Byzantine-tolerant backups report their progress only periodically, which says nothing about a round trip.
         if !self.capabilities.is_byzantine() {
-            self.trips.leaves(slot, now);
+            self.trips.record_sent(slot, now);
         }
     }
 
-    /// Nanoseconds from an append's leaving to a follower's acknowledgement, at the leader.
+    /// Nanoseconds from sending an append to a follower's acknowledgement, at the leader.
     pub(crate) fn trips(&self) -> &Histogram<u64> {
         &self.trips.nanos
     }
-    /// After a settle: times what followers have acknowledged.
+    /// Records the round-trip times of new acknowledgements. Called after a settle.
     pub(super) fn time_trips(&mut self, now: Instant) {
         if !self.trips.is_empty() {
             let followers = self.engine.followers();
@@ -388,7 +397,7 @@ impl<E: ProtocolExt> GroupReplica<E> {
         }
     }
 
-    /// `slot` is decided.
+    /// Records the commit latency of the proposals up to `slot`.
     pub(super) fn committed(&mut self, now: Instant, slot: Slot) {
         while let Some(p) = self.proposed.get(self.committed).filter(|p| p.slot <= slot) {
             timings::record(&mut self.quorum, now.since(p.at));
@@ -396,7 +405,8 @@ impl<E: ProtocolExt> GroupReplica<E> {
         }
     }
 
-    /// A batch of this node is decided. Without a leader it had no slot before, so `committed` could not time it.
+    /// Records the commit latency of this node's batch in a leaderless group. The batch had no slot earlier,
+    /// so `committed` could not time it.
     pub(super) fn time_own_batch(&mut self, now: Instant, sequence: u64) {
         if self.submits_locally()
             && let Some(submitted) = self.route.submitted_at(sequence)
@@ -405,7 +415,7 @@ impl<E: ProtocolExt> GroupReplica<E> {
         }
     }
 
-    /// The store has come to `slot`.
+    /// Records that the store has applied all entries up to `slot`.
     pub(super) fn applied(&mut self, slot: Slot) {
         self.applied = slot;
         while let Some(proposed) = self.proposed.pop_front_if(|proposed| proposed.slot <= slot) {
@@ -415,13 +425,13 @@ impl<E: ProtocolExt> GroupReplica<E> {
         }
     }
 
-    /// What the store says of itself.
-    pub(super) fn store_says(&mut self, memory: u64, due: Option<Stamp>) {
+    /// Records the store's size and next expiry.
+    pub(super) fn set_store_status(&mut self, memory: u64, due: Option<Stamp>) {
         self.memory = memory;
         self.due = due;
     }
 
-    /// Whether an empty entry must carry the log's stamp past a deadline that is due while nothing is written.
+    /// Whether an empty entry must advance log time past a due expiry, because nothing else is being written.
     pub(super) fn wants_timestamp(&self, now: Instant, clock: Stamp) -> bool {
         self.may_propose()
             && self.due.is_some_and(|due| due <= self.time.timestamp(now, clock))
@@ -445,7 +455,7 @@ impl<E: ProtocolExt> GroupReplica<E> {
         Some(at.max(self.last_append.after(self.guards.expiry_pause)))
     }
 
-    /// When something of this group is due.
+    /// The group's next deadline.
     pub(super) fn deadline(&self, now: Instant, clock: Stamp) -> Option<Instant> {
         if self.is_suspended {
             return None;
@@ -469,7 +479,7 @@ impl<E: ProtocolExt> GroupReplica<E> {
     }
 }
 
-/// Builds the options of routes and reads from the two times that clients know.
+/// Builds the options for routes and reads from the two client-visible timeouts.
 pub fn waits(write_wait: Duration, answer_within: Duration) -> (route::Options, reads::Options) {
     let route = route::Options {
         write_wait,
@@ -487,8 +497,8 @@ pub(super) fn route(
     protocol: Capabilities,
     may_omit_retries: bool,
 ) -> Route {
-    // The own core keeps a batch until it is decided, so a retry would only add load to a slow group. Among Byzantine replicas, it
-    // also shares the batch again.
+    // The local core keeps a batch until it is decided, so a retry would only add load to a slow group. In a
+    // Byzantine-tolerant group, a retry is still needed to share the batch again.
     let omits_retries = may_omit_retries && protocol.is_leaderless() && !protocol.is_byzantine();
     let retry_after = if omits_retries { options.answer_within } else { options.retry_after };
     let window = if is_monitored(protocol) {

@@ -1,4 +1,5 @@
-//! The replica's part in the safety verifier (`snapshots::compare`): it records who led each term, and notices a commit index that falls.
+//! The replica's part in the safety verifier (`snapshots::compare`): records who led each term, and detects a
+//! commit index that decreases.
 
 use crate::groups::status::LeaderHistory;
 use quorate_consensus::ConsensusStatus;
@@ -6,7 +7,7 @@ use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::{NodeId, Slot};
 use quorate_core::wire::compare::Report;
 
-/// Looks at one core after each burst.
+/// Inspects one core after each turn.
 #[derive(Default)]
 pub(super) struct Observer {
     recorded_term: Option<u64>,
@@ -34,7 +35,8 @@ impl Observer {
     }
 }
 
-/// What a core reports, with the bugs that show that the verifier works.
+/// A core's status with the enabled canaries applied. Canaries are deliberate bugs that show that the
+/// verifier works.
 #[inline]
 pub(super) fn with_canaries(mut standing: ConsensusStatus, me: NodeId) -> ConsensusStatus {
     if canary::on(Canary::SecondLeader) {

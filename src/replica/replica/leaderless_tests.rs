@@ -1,4 +1,4 @@
-//! A shard with a core that never has a leader.
+//! Tests of a shard whose core never has a leader.
 
 use super::{Effects, Shard, group, reads, route, shard};
 use bytes::Bytes;

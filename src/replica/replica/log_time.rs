@@ -1,34 +1,38 @@
-//! The time with which a leader stamps entries: its clock, or the log's own time while the clock is behind that (`base::log_clock`).
+//! The time that a leader puts on entries: its clock or, while the clock is behind the log, the log's own
+//! extrapolated time (`base::log_clock`).
 
-use quorate_core::base::log_clock::RunOn;
+use quorate_core::base::log_clock::ContinuedClock;
 use quorate_core::base::{Instant, Stamp};
 use std::time::Duration;
 
-/// Speed in percent of real time. Below that of the bound by which PBFT backups accept timestamps (`pbft::stamps`).
+/// The speed of extrapolated log time, in percent of real time. It is below that of the bound by which PBFT
+/// backups accept timestamps (`pbft::timestamps`).
 const SPEED: u64 = 90;
-/// Time runs from a timestamp only after this delay, in which the other replicas see it too.
+/// Extrapolation from a timestamp starts only after this delay, by which time the other replicas have seen it
+/// too.
 const DELAY: Duration = Duration::from_millis(250);
-/// A new timestamp that is so many milliseconds behind shows that the group keeps another time than this replica.
+/// A new timestamp that is this many milliseconds behind shows that the group's time differs from this
+/// replica's.
 const BEHIND_MAX_MS: u64 = 5_000;
 
 /// The source of the timestamps that a leader puts on entries.
 #[derive(Default)]
 pub(super) struct LogTime {
     newest: Stamp,
-    run_on: RunOn,
+    run_on: ContinuedClock,
 }
 
 impl LogTime {
-    /// An entry with this timestamp is committed.
+    /// Records that an entry with this timestamp is committed.
     pub fn committed(&mut self, now: Instant, timestamp: Stamp) {
         if timestamp <= self.newest {
             return;
         }
         self.newest = timestamp;
-        // Restarting from timestamps that this clock gave would lose the commit latency each time.
+        // Restarting from this clock's own timestamps would lose the commit latency each time.
         let own = self.run_on.at(now, SPEED);
         if own < timestamp || BEHIND_MAX_MS < own.0 - timestamp.0 {
-            self.run_on = RunOn::new(timestamp, now.after(DELAY));
+            self.run_on = ContinuedClock::new(timestamp, now.after(DELAY));
         }
     }
     /// The timestamp for an entry that is proposed now.

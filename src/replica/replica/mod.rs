@@ -1,9 +1,11 @@
-//! The replication role: hosts the groups of one core and connects their protocol cores with log, network, store and fronts.
+//! Hosts the consensus groups of one CPU core, and connects their protocol cores to the log, the network, the
+//! store and the front ends.
 //!
-//! - [`Shard`]: many groups, one outbox, one log stream, one gate. Sans-IO; the simulator drives this very type.
-//! - [`gate`]: holds a message that speaks of a write until that write is durable.
-//! - [`route`]: takes this node's commands to whoever leads, and knows what became of each.
-//! - `deadlines`: the next time-out over all groups.
+//! - [`Shard`]: many groups that share one outbox, one log stream and one gate. It does no I/O, so the
+//!   simulator drives the same type.
+//! - [`gate`]: holds back a message that depends on a log write until that write is durable.
+//! - [`route`]: sends this node's commands to the leader, and tracks the outcome of each.
+//! - `deadlines`: the next timeout over all groups.
 
 pub mod agent;
 mod applying;

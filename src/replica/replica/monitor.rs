@@ -1,5 +1,4 @@
-//! What a replica tells its peers about its node once a second, and what it concludes from their numbers: whether its clock agrees with
-//! a quorum's, and whether every member supports a higher feature level.
+//! [`Monitor`]: sends peers a report about this node once a second, and derives from their reports whether the local clock agrees with a quorum's and whether every member supports a higher feature level.
 //!
 //! Peers keep the reported log position as evidence against a later rollback (`net::continuity`).
 
@@ -13,7 +12,7 @@ use std::time::Duration;
 /// The time between two reports.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// The numbers of a node's peers.
+/// The shared counters of a node's peers.
 type Peers = [(NodeId, PeerCounters)];
 
 /// Sends the periodic report to peers, and tracks their clocks and feature levels.
@@ -26,15 +25,16 @@ pub struct Monitor {
     position: SharedCounter,
     /// Clocks that differ by no more than this agree.
     skew_max_ms: u64,
-    /// The quorum's clock minus the own monotonic clock, while the clocks of a majority are known.
+    /// The quorum's clock minus the local monotonic clock, while the clocks of a majority are known.
     quorum_offset: Option<u64>,
-    /// The same for the earliest time that a majority has not passed.
+    /// Like `quorum_offset`, for the earliest time that a majority has not passed.
     ceiling_offset: Option<u64>,
-    /// The last `quorum_offset`, which unknown clocks do not lower. A slow node that is cut off would otherwise set deadlines too early.
+    /// The last `quorum_offset`, which is not lowered when peers' clocks become unknown. Otherwise a node
+    /// with a slow clock that is cut off would set deadlines too early.
     held_offset: Option<u64>,
     /// Members without whose votes the operator wants the level to rise.
     excused: NodeSet,
-    /// When the operator last said so, in seconds: it orders this node's votes over restarts.
+    /// When the operator last set `excused`, in seconds. It orders this node's votes across restarts.
     serial: u64,
     due: Instant,
 }
@@ -60,7 +60,7 @@ impl Monitor {
     pub(super) fn level(&self) -> u64 {
         self.levels.in_force.get().max(self.level_min)
     }
-    /// The leader says that the level for which this witness has voted is in force.
+    /// Records the leader's confirmation that the level for which this witness voted is in force.
     pub(super) fn confirm_level(&mut self, level: u64) {
         self.level_min = self.level_min.max(level.min(self.levels.wanted.get()));
         self.levels.in_force.set(self.level());
@@ -68,7 +68,7 @@ impl Monitor {
     pub(super) fn deadline(&self) -> Instant {
         self.due
     }
-    /// Whether a period has passed. The next one begins then.
+    /// Returns whether a period has passed, and if so begins the next.
     pub(super) fn tick(&mut self, now: Instant) -> bool {
         let is_due = self.due <= now;
         if is_due {
@@ -104,8 +104,8 @@ impl Monitor {
     pub(super) fn ceiling(&self, now: Instant) -> Option<Stamp> {
         Some(Stamp(self.ceiling_offset?.wrapping_add(now.millis())))
     }
-    /// The quorum's clock, if `clock` disagrees with it. The monotonic clock carries the quorum's time, so a leap of the own wall clock
-    /// shows at once.
+    /// The quorum's clock, if `clock` disagrees with it. The quorum's time is extrapolated with the monotonic
+    /// clock, so a jump of the local wall clock is detected immediately.
     pub(super) fn correction(&self, now: Instant, clock: Stamp) -> Option<Stamp> {
         // The held time only raises a clock, because it falls behind while the machine is suspended.
         let held = self.held(now)?;
@@ -132,7 +132,7 @@ impl Monitor {
         (supported <= self.levels.stored.get()).then_some(vote)
     }
 
-    /// The operator wants the level to rise without the votes of `nodes`.
+    /// Lets the feature level rise without the votes of `nodes`, at the operator's request.
     pub(super) fn excuse(
         &mut self,
         clock: Stamp,

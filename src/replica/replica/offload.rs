@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 pub struct Offload {
     tasks: Producer<Task>,
     results: Consumer<Task>,
-    /// Tasks that the ring has no space for. Each core limits its own.
+    /// Tasks that do not fit into the ring yet. Each core limits how many it queues.
     waiting: VecDeque<Task>,
     /// The group of each task that has not returned, oldest first; `None` once its replica is gone.
     owners: VecDeque<Option<GroupId>>,

@@ -9,7 +9,8 @@ use quorate_core::base::{GroupId, Instant, ReadMode, Slot, SortedSet};
 use quorate_core::wire::hop::{Answer, Decided, Demand, Failure};
 use std::time::Duration;
 
-/// Marks the rounds of lease reads. They are numbered apart, because an index that rests on a lease must serve no other read.
+/// Marks the rounds of lease reads. They are numbered separately, because a read index based on a lease must
+/// not serve any other read.
 const LEASED: u64 = 1 << 62;
 /// How old a replica's newest read index may get while its group takes writes.
 pub(super) const REFRESH_AFTER: Duration = Duration::from_secs(1);
@@ -20,10 +21,10 @@ pub(super) fn allows_stale(request: &Demand) -> bool {
     matches!(request, Demand::ReadAs { mode, .. } if mode.allows_stale())
 }
 
-/// What all groups of a shard share.
+/// The read settings and counters that all groups of a shard share.
 #[derive(Default)]
 pub(super) struct ReadPolicy {
-    /// When the cores were allowed to make promises, if they were.
+    /// When the cores were allowed to make lease promises, if they were.
     pub promises_since: Option<Instant>,
     /// Whether reads may rely on a lease now.
     pub may_lease: bool,
@@ -33,22 +34,22 @@ pub(super) struct ReadPolicy {
     pub leases: LeaseCounts,
     /// Batches of bounded reads that were refused.
     pub refused: u64,
-    /// The groups in which a degrading read has fallen back in this burst. The agent empties it.
+    /// The groups in which a degrading read has fallen back in this turn. The agent drains it.
     pub degraded: SortedSet<GroupId>,
 }
 
-/// Reads the monotonic clock anew, and returns it with [`ReadClock::trusted_since`].
+/// Reads the monotonic clock again, and returns it with [`ReadClock::trusted_since`].
 pub(super) type FreshClock<'a> = &'a mut dyn FnMut() -> (Instant, Instant);
 
-/// The reads of one group that are not linearizable ones.
+/// The lease, bounded, local and degrading reads of one group.
 pub(super) struct ReadModes {
     options: reads::Options,
-    /// Whether the core has leases. Otherwise lease reads are linearizable ones.
+    /// Whether the core supports leases. Otherwise lease reads are served as linearizable reads.
     pub has_leases: bool,
-    /// From the first lease read on.
+    /// Created at the first lease read.
     leased: Option<Box<Reads>>,
     pub stale: StaleReads,
-    /// A client's batch was committed in the last burst.
+    /// Whether a client's batch was committed in the last turn.
     pub has_written: bool,
 }
 
@@ -68,7 +69,7 @@ impl ReadModes {
     pub fn is_empty(&self) -> bool {
         self.leased.as_ref().is_none_or(|leased| leased.is_empty()) && self.stale.is_empty()
     }
-    /// The leader has changed.
+    /// Called when the leader has changed.
     pub fn follow(&mut self) {
         self.leased.iter_mut().for_each(|leased| leased.follow());
         self.stale.follow();
@@ -92,7 +93,7 @@ impl<E: ProtocolExt> GroupReplica<E> {
         let may_read = self.may_read();
         let ReadModes { options, has_leases, leased, stale, .. } = &mut self.modes;
         match mode {
-            // Its store is empty, and its core refuses a read index.
+            // A witness's store is empty, and its core refuses to give a read index.
             _ if self.engine.is_witness() => self.reads.submit(now, id, body),
             ReadMode::Lease if *has_leases => {
                 leased.get_or_insert_with(|| Box::new(Reads::new(*options))).submit(now, id, body);
@@ -104,8 +105,8 @@ impl<E: ProtocolExt> GroupReplica<E> {
         }
     }
 
-    /// Asks for a read index if the newest is older than `age`, so that bounded reads can be served after a partition. Where a read
-    /// index costs a signed log entry, only a read is reason enough.
+    /// Requests a read index if the newest is older than `age`, so that bounded reads can be served after a
+    /// network split. Where a read index costs a signed log entry, it is requested only for an actual read.
     pub(super) fn refresh_read_index(&mut self, now: Instant, age: Duration) -> bool {
         !self.capabilities.is_byzantine() && self.may_read() && self.modes.stale.refresh(now, age)
     }
@@ -130,7 +131,7 @@ impl<E: ProtocolExt> GroupReplica<E> {
         if self.modes.stale.needs_clock() {
             self.modes.stale.note_clock(clock());
         }
-        let wants_index = self.modes.stale.take_wish(now);
+        let wants_index = self.modes.stale.should_request_index(now);
         if self.may_read() {
             if let Some(round) = self.reads.ask(now).or_else(|| wants_index.then(|| self.reads.next_round()))
             {
@@ -171,7 +172,8 @@ impl<E: ProtocolExt> GroupReplica<E> {
         }
     }
 
-    /// After the burst's commits: passes on the reads whose index is committed, and fails the stale reads that cannot be served.
+    /// After the turn's commits: passes on the reads whose index is committed, and fails the stale reads that
+    /// cannot be served.
     #[inline]
     pub(super) fn serve_reads(
         &mut self,

@@ -2,9 +2,11 @@
 //!
 //! Reads never go back in time, and see the node's own writes:
 //!
-//! - Each names the newest batch of this node that was answered or held such reads, and the replica applies that first.
-//! - The first read for another replica goes through the log, so that replica then knows all that the previous one has shown.
-//! - If one reply is missing, all open reads go through the log, in their order.
+//! - Each read names this node's newest batch that was answered or that carried such reads, and the replica
+//!   applies that batch first.
+//! - After a change of replica, the first read goes through the log, so the new replica has applied
+//!   everything that the previous one has shown.
+//! - If a reply is missing, all outstanding reads go through the log, in order.
 
 use quorate_core::base::{Body, GroupId, Instant, NodeId, NodeSet, ReadMode, Tuning};
 use quorate_core::wire::forward::{Message, Reply};
@@ -28,12 +30,13 @@ pub(super) struct Read {
 #[derive(Default)]
 pub(super) struct ReadRouter {
     pub tuning: Option<Arc<Tuning>>,
-    /// The replica of the open reads; 0 for none.
+    /// The replica that has the outstanding reads; 0 for none.
     replica: NodeId,
-    /// It may have restarted, and lost some of what it has shown.
+    /// Whether the link to that replica was lost. The replica may have restarted with an older state than it
+    /// has shown.
     is_link_lost: bool,
     after: u64,
-    /// With the time of their submission. The last `unsent` have not left.
+    /// The outstanding reads with their submission times. The last `unsent` have not been sent yet.
     open: VecDeque<(Instant, Read)>,
     unsent: usize,
 }
@@ -67,7 +70,7 @@ impl ReadRouter {
         logged
     }
 
-    /// Gives back all open reads. Their late replies are ignored, because a read is routed only once.
+    /// Returns all outstanding reads. Their late replies are ignored, because a read is routed only once.
     pub fn recall(&mut self) -> Vec<Read> {
         (self.replica, self.unsent, self.is_link_lost) = (NodeId(0), 0, false);
         self.open.drain(..).map(|(_, read)| read).collect()
@@ -76,7 +79,7 @@ impl ReadRouter {
     pub fn deadline(&self) -> Option<Instant> {
         self.open.front().map(|(at, _)| at.after(ANSWER_WITHIN))
     }
-    /// The same, if the replica is late or has no link.
+    /// Like `recall`, but only if the replica is late or disconnected.
     pub fn expire(&mut self, now: Instant, linked: NodeSet) -> Vec<Read> {
         if self.deadline().is_none_or(|at| now < at && linked.contains(self.replica)) {
             return Vec::new();

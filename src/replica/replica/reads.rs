@@ -1,8 +1,10 @@
-//! The linearizable reads of one front for one group: each waits for a read index, then goes to the store.
+//! The linearizable reads of one front end for one group. Each waits for a read index and then goes to the
+//! store.
 //!
-//! All reads that wait at the end of a burst share one question to the core (a *round*). A later round's index serves earlier
-//! reads too, since it covers everything that was acknowledged before them; and it must, lest a read that is asked about anew see
-//! a later state than one that was sent after it on the same connection.
+//! All reads that are waiting at the end of a turn share one read-index request to the core, called a
+//! *round*. A later round's index also serves earlier reads, because it covers everything acknowledged before
+//! them. It has to: otherwise a retried read could see a newer state than a later read on the same
+//! connection.
 
 use bytes::Bytes;
 use quorate_core::base::{Arrange, Instant, Slot};
@@ -13,13 +15,13 @@ use std::time::Duration;
 /// The timeouts for reads.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// How long reads wait for a read index in all.
+    /// The total time that a read may wait for a read index.
     pub wait: Duration,
-    /// After which silence the question is asked again.
+    /// An unanswered read-index request is repeated after this time.
     pub retry_after: Duration,
     /// How long to wait before asking again after a refusal.
     pub refused_pause: Duration,
-    /// Most waiting reads (demands); no more are taken.
+    /// The most read batches that may wait. No more are accepted.
     pub pending_max: usize,
 }
 
@@ -34,38 +36,39 @@ impl Default for Options {
     }
 }
 
-/// Reads of one turn of the front.
+/// The reads from one turn of the front end.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PendingRead {
-    /// The front's number.
+    /// The id that the front end assigned.
     pub id: u64,
     /// Commands in `resp::batch` form.
     pub body: Bytes,
     submitted: Instant,
-    /// The first round that asks about it: the index of this one and of any later one serves it.
+    /// The first round that covers this read. The index of that round or any later one serves it.
     round: u64,
 }
 
-/// Those that wait for a question, those whose question is under way, and those whose slot is not yet decided here.
+/// The pending reads in three stages: waiting for a round, waiting for the round's read index, and waiting
+/// for that index to be committed locally.
 pub(crate) struct Reads {
     options: Options,
     waiting: VecDeque<PendingRead>,
-    /// Invariant: rounds do not fall from front to back.
+    /// Invariant: rounds are non-decreasing from front to back.
     asked: VecDeque<(u64, Instant, PendingRead)>,
-    /// A node that loses its leader now may never hear that these are decided: they go to the store only when they are.
+    /// Reads whose index is known. They go to the store only once it is committed locally, which may never
+    /// happen if the node loses its leader.
     granted: VecDeque<(Slot, PendingRead)>,
     round: u64,
-    /// While so many rounds are open, reads gather for the next.
+    /// While this many rounds are outstanding, new reads wait for the next one.
     pub(super) rounds_max: u64,
     pause_until: Instant,
-    /// The slot of the first answer in this life.
+    /// The first read index granted in this incarnation.
     first: Option<Slot>,
-    /// When a round was last begun although no read waited.
+    /// When a round was last begun without a waiting read.
     begun: Option<Instant>,
 }
 
 impl Reads {
-    /// Creates an instance with no pending reads.
     pub fn new(options: Options) -> Reads {
         Reads {
             options,
@@ -87,15 +90,13 @@ impl Reads {
     pub fn has_space(&self) -> bool {
         self.len() < self.options.pending_max
     }
-    /// Returns the number of pending reads.
     pub fn len(&self) -> usize {
         self.waiting.len() + self.asked.len() + self.granted.len()
     }
-    /// Whether none waits here.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
-    /// Takes reads of the front.
+    /// Queues a batch of reads from the front end.
     pub fn submit(&mut self, now: Instant, id: u64, body: Bytes) {
         self.waiting.push_back(PendingRead { id, body, submitted: now, round: self.round + 1 });
     }
@@ -105,7 +106,7 @@ impl Reads {
             && self.asked.front().is_none_or(|(oldest, ..)| self.round - oldest + 1 < self.rounds_max)
     }
 
-    /// Begins a round for everything that waits.
+    /// Begins a round for all waiting reads.
     pub fn ask(&mut self, now: Instant) -> Option<u64> {
         if !self.wants_round() || now < self.pause_until {
             return None;
@@ -116,11 +117,11 @@ impl Reads {
         Some(round)
     }
 
-    /// Whether a store that has come to `applied` has everything that an earlier life of the node had executed.
+    /// Whether a store at `applied` has everything that an earlier incarnation of the node had executed.
     pub fn is_current(&self, applied: Slot) -> bool {
         self.first.is_some_and(|slot| slot <= applied)
     }
-    /// Begins a round although no read waits, unless one was begun so not long ago.
+    /// Begins a round without a waiting read, unless one was begun this way recently.
     pub fn begin(&mut self, now: Instant) -> Option<u64> {
         if self.begun.is_some_and(|at| now.since(at) < self.options.retry_after) {
             return None;
@@ -134,11 +135,12 @@ impl Reads {
         self.round
     }
 
-    /// The round's read index is known. What it serves waits until that slot is decided here, in the order in which it was
-    /// submitted.
+    /// Records a round's read index. The reads that it serves then wait, in submission order, until that slot
+    /// is committed locally.
     pub fn granted(&mut self, round: u64, slot: Slot) {
         self.first.get_or_insert(slot);
-        // Also those that have been asked about again, or wait for it: a group slower than `retry_after` would never answer them else.
+        // This includes reads that were retried or wait for a retry. Otherwise a group slower than
+        // `retry_after` would never answer them.
         let is_served = |read: &PendingRead| read.round <= round;
         let mut served: Vec<PendingRead> = Vec::new();
         self.asked.retain(|(_, _, read)| {
@@ -152,7 +154,7 @@ impl Reads {
         self.granted.extend(served.into_iter().map(|read| (slot, read)));
     }
 
-    /// Everything up to `commit` is decided here: gives back what may go to the store, in the order of its granting.
+    /// Passes the reads whose index is at most `commit` to `serve`, in the order in which they were granted.
     pub fn serve(&mut self, commit: Slot, mut serve: impl FnMut(PendingRead, Slot)) {
         while self.granted.front().is_some_and(|(slot, _)| *slot <= commit) {
             let (slot, read) = self.granted.pop_front().expect("there is one");
@@ -160,7 +162,7 @@ impl Reads {
         }
     }
 
-    /// The core cannot tell: these are asked again a little later.
+    /// Records that the core has refused a round. Its reads are retried after a pause.
     pub fn refused(&mut self, now: Instant, round: u64) {
         if self.asked.iter().any(|(asked, ..)| *asked <= round) {
             self.pause_until = now.after(self.options.refused_pause);
@@ -168,13 +170,13 @@ impl Reads {
         }
     }
 
-    /// Another node leads: questions to the old one are void.
+    /// Retries all outstanding rounds, because the leader has changed.
     pub fn follow(&mut self) {
         self.pause_until = Instant::ZERO;
         self.ask_again(|_, _| true);
     }
 
-    /// Gives up what has waited too long, and asks again what was not answered.
+    /// Fails the reads that have waited too long, and retries unanswered rounds.
     pub fn expire(&mut self, now: Instant, failed: &mut Vec<(u64, Failure)>) {
         let retry_after = self.options.retry_after;
         self.ask_again(|_, at| retry_after <= now.since(at));
@@ -198,7 +200,8 @@ impl Reads {
         granted.chain(asked).chain(self.waiting.drain(..)).map(|read| read.id)
     }
 
-    /// When `expire` or `ask` has something to do. Nobody can be asked unless `may_read`: a pause that is over would wake for ever.
+    /// When `expire` or `ask` next has work. Unless `may_read`, the end of a pause is ignored, because no
+    /// round can begin and it would cause endless wakeups.
     pub fn deadline(&self, may_read: bool) -> Option<Instant> {
         let oldest = self
             .asked
@@ -214,7 +217,7 @@ impl Reads {
         let (again, keep): (VecDeque<_>, VecDeque<_>) =
             std::mem::take(&mut self.asked).into_iter().partition(|(round, at, _)| which(*round, *at));
         self.asked = keep;
-        // In front of those that came later.
+        // Retried reads go ahead of those that arrived later.
         for (_, _, read) in again.into_iter().rev() {
             self.waiting.push_front(read);
         }
@@ -236,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_of_a_burst_share_a_round_and_a_later_round_serves_earlier_ones() {
+    fn reads_of_a_turn_share_a_round_and_a_later_round_serves_earlier_ones() {
         let mut reads = Reads::new(Options::default());
         reads.submit(Instant(0), 1, Bytes::new());
         reads.submit(Instant(0), 2, Bytes::new());
@@ -251,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_that_is_asked_about_again_is_not_overtaken_by_a_later_one() {
+    fn a_retried_read_is_not_overtaken_by_a_later_one() {
         let options = Options::default();
         let half = options.retry_after / 2;
         let start = |reads: &mut Reads| {
@@ -260,10 +263,10 @@ mod tests {
             let second = Instant(0).after(half);
             reads.submit(second, 2, Bytes::new());
             assert_eq!(reads.ask(second), Some(2));
-            // Only the first round has been silent for too long.
+            // Only the first round has timed out.
             reads.expire(Instant(0).after(options.retry_after), &mut Vec::new());
         };
-        // The second round is granted before the first read is asked about again, and after.
+        // The second round is granted before the first read is retried, and then after it.
         let mut reads = Reads::new(options);
         start(&mut reads);
         assert_eq!(granted(&mut reads, 2), [1, 2]);
@@ -275,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_answers_each_round_after_the_next_one_has_begun_answers_all_the_same() {
+    fn reads_are_served_even_if_each_round_is_granted_after_its_retry() {
         let (mut reads, pause) = (Reads::new(Options::default()), Options::default().retry_after);
         reads.submit(Instant(0), 1, Bytes::new());
         reads.ask(Instant(0));
@@ -307,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn a_granted_read_whose_slot_is_never_decided_here_ends() {
+    fn a_granted_read_times_out_if_its_slot_is_never_committed_locally() {
         let options = Options { pending_max: 1, ..Options::default() };
         let mut reads = Reads::new(options);
         reads.submit(Instant(0), 1, Bytes::new());

@@ -20,14 +20,14 @@ pub struct Remote {
     sequence: u64,
     /// The outstanding batches, each with its growth.
     open: SortedMap<u64, (Request, Body, u64)>,
-    /// The answers that an earlier link had not handed over.
+    /// Answers that an earlier transport had not delivered yet.
     answers: Vec<Answer>,
     pub(super) router: ReadRouter,
     /// The long replies that are arriving, at most one from each sender.
     arriving: Vec<(NodeId, Assembly)>,
 }
 
-/// How batches reach the members. To a link, every batch is a write.
+/// How batches reach the members. A transport treats every batch as a write.
 pub(super) enum Transport {
     /// The members can only crash, so the leader's reply is enough.
     Trusting(Box<Forwarder>),
@@ -35,7 +35,7 @@ pub(super) enum Transport {
     Voting(Box<Core>),
 }
 
-/// The front end's name for a batch.
+/// The front end's id for a batch.
 #[derive(Clone, Copy)]
 enum Request {
     Write(u64),
@@ -109,7 +109,7 @@ impl Remote {
         self.open.insert(self.sequence, (request, body.clone(), growth));
         self.transport.submit(now, self.sequence, body, growth);
     }
-    /// Sends reads through the log that the router has given back.
+    /// Sends the reads that the router has returned through the log.
     fn log_reads(&mut self, now: Instant, reads: Vec<Read>) {
         for Read { id, body, .. } in reads {
             self.log(now, Request::Read(id), body, 0);
@@ -151,13 +151,13 @@ impl Remote {
             Transport::Voting(core) => core.receive(now, from, message),
         }
     }
-    /// A member has shown how an epoch began.
+    /// Processes an epoch certificate from a member.
     pub fn certified(&mut self, now: Instant, certificate: &EpochCertificate) {
         if let Transport::Voting(core) = &mut self.transport {
             core.chartered(now, certificate);
         }
     }
-    /// The placement of the group has changed.
+    /// Adopts the group's new placement.
     pub fn follow(&mut self, now: Instant, group: &Group) {
         match &mut self.transport {
             _ if group.id == GROUP_ONE => (),
@@ -165,16 +165,18 @@ impl Remote {
             Transport::Voting(core) => core.skip_to(now, group.certificate_chain()),
         }
     }
-    /// The same for a crash-tolerant group 1, which has no placement.
+    /// Like `follow`, for a crash-tolerant group 1, which has no placement.
     pub fn set_members(&mut self, members: NodeSet) {
         if let Transport::Trusting(forwarder) = &mut self.transport {
             forwarder.set_members(members);
         }
     }
-    /// The group has another protocol. The outstanding batches go again under their numbers, because the old one may have applied them.
+    /// Changes to the transport of the group's new protocol. Outstanding batches are resent with the same
+    /// sequence numbers, because the old protocol may have applied them.
     pub(super) fn switch(&mut self, now: Instant, transport: Transport) {
         let answers = std::mem::take(self.transport.answers());
-        self.answers.extend(answers.into_iter().filter_map(|answer| rename(&mut self.open, answer)));
+        self.answers
+            .extend(answers.into_iter().filter_map(|answer| to_front_end_answer(&mut self.open, answer)));
         self.transport = transport;
         for (sequence, (_, body, growth)) in &self.open {
             self.transport.submit(now, *sequence, body.clone(), *growth);
@@ -204,7 +206,7 @@ impl Remote {
             Transport::Voting(core) => Some(core.deadline()),
         }
     }
-    /// Ends a burst: runs the timeouts that are due, and hands over messages and answers.
+    /// Ends a turn: fires the timeouts that are due, and hands over messages and answers.
     pub fn settle(
         &mut self,
         now: Instant,
@@ -232,8 +234,12 @@ impl Remote {
                 self.router.must_follow(*sequence);
             }
         }
-        answers
-            .extend(self.transport.answers().drain(..).filter_map(|answer| rename(&mut self.open, answer)));
+        answers.extend(
+            self.transport
+                .answers()
+                .drain(..)
+                .filter_map(|answer| to_front_end_answer(&mut self.open, answer)),
+        );
         self.arriving.retain(|(_, it)| self.open.contains_key(&it.sequence()) || 0 < self.router.len());
     }
     /// Fails everything outstanding, because the group was dropped.
@@ -250,13 +256,13 @@ impl Remote {
             }
             Transport::Voting(core) => core.abandon(),
         };
-        answers.extend(last.into_iter().filter_map(|answer| rename(&mut open, answer)));
+        answers.extend(last.into_iter().filter_map(|answer| to_front_end_answer(&mut open, answer)));
         answers
     }
 }
 
-/// Turns a link's answer into the one that the front end waits for.
-fn rename(open: &mut SortedMap<u64, (Request, Body, u64)>, answer: Answer) -> Option<Answer> {
+/// Converts a transport's answer into the one that the front end expects.
+fn to_front_end_answer(open: &mut SortedMap<u64, (Request, Body, u64)>, answer: Answer) -> Option<Answer> {
     Some(match answer {
         Answer::Write { sequence, replies, ends, made, voices } => match open.remove(&sequence)?.0 {
             Request::Write(sequence) => Answer::Write { sequence, replies, ends, made, voices },
@@ -278,12 +284,12 @@ pub(super) struct Forwarder {
     members: NodeSet,
     options: route::Options,
     route: Route,
-    /// The member that is tried now, and whether it has shown that it leads.
+    /// The member that is being tried. `is_confirmed` is set once it has shown that it leads.
     target: NodeId,
     is_confirmed: bool,
     /// Whether the members have a common session table, so that a batch may be retried at another one.
     pub may_retry_elsewhere: bool,
-    /// Since when the target owes a reply.
+    /// Since when a reply from the target has been outstanding.
     waiting_since: Instant,
     /// Nothing is sent before this time, because the previous target has just refused.
     paused_until: Option<Instant>,
@@ -374,7 +380,8 @@ impl Forwarder {
         }
     }
 
-    /// A member with another log would apply a second time what the target may have applied.
+    /// Called before changing the target. If members have separate logs, fails the batches already sent,
+    /// because the next member could apply them a second time.
     fn leave_target(&mut self) {
         if !self.may_retry_elsewhere {
             let mut failed = Vec::new();
@@ -423,7 +430,8 @@ impl Forwarder {
         }));
     }
 
-    /// Before the route's own retry, so that the retry goes to another member.
+    /// When the target counts as unresponsive. This is before the route's retry, so that the retry goes to
+    /// another member.
     fn silent_at(&self) -> Instant {
         self.waiting_since.after(self.options.retry_after * 3 / 4)
     }

@@ -30,10 +30,10 @@ pub struct Remotes {
 }
 
 impl Remotes {
-    /// `node` is the own origin of this node or native client.
+    /// `node` is the origin of this node or native client.
     pub fn new(node: Origin) -> Remotes {
         Remotes {
-            // Both kinds of link use lane 0, and a group has its client on one shard only.
+            // Both transports use request stream 0, and a group has its client on only one shard.
             origin: Origin { lane: 0, ..node },
             clients: SortedMap::new(),
             busy: SortedSet::new(),
@@ -55,7 +55,7 @@ impl Remotes {
         };
         &mut self.clients.entry(group.id).or_insert_with(create).1
     }
-    /// The same, if it exists.
+    /// Like `client`, but does not create one.
     pub fn existing(&mut self, group: GroupId) -> Option<&mut Remote> {
         let (_, remote) = self.clients.get_mut(&group)?;
         self.touched.push(group);
@@ -110,7 +110,7 @@ impl Remotes {
         }
     }
 
-    /// `replica` finds this node's replica of a group.
+    /// Ends a turn. `replica` finds this node's replica of a group.
     pub fn settle<'a, E: ProtocolExt + 'a>(
         &mut self,
         now: Instant,
@@ -123,7 +123,8 @@ impl Remotes {
         self.touched.dedup();
         for id in self.touched.drain(..) {
             let Some((group, remote)) = self.clients.get_mut(&id) else { continue };
-            // The members would take this node's request for certificates for its replica's, so the client gets them from that replica.
+            // The members would mistake this client's request for certificates for one from the local
+            // replica, so the client gets them from that replica.
             let replica = replica(id);
             if let (Some(replica), Transport::Voting(core)) = (replica, &mut remote.transport)
                 && core.lineage().latest().epoch < replica.epoch().0
@@ -195,7 +196,7 @@ fn connect(group: &Group, origin: Origin, keys: &[SigningKey]) -> Transport {
 fn learn_sizes(group: &Group, answer: &Answer) {
     let (Answer::Write { ends, replies, .. } | Answer::Read { ends, replies, .. }) = answer else { return };
     let starts = std::iter::once(&0).chain(ends);
-    // A verbatim string is a piece of a large value, whose length the front end has chosen.
+    // A verbatim string is a chunk of a large value, and the front end has chosen its length.
     let others = ends.iter().zip(starts).filter(|(_, start)| replies.get(**start as usize) != Some(&b'='));
     let longest = others.map(|(end, start)| u64::from(end - start)).max().unwrap_or(0);
     if group.forwarded.largest_record.get() < longest {

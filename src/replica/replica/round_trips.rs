@@ -1,19 +1,20 @@
-//! How long appends take to each follower and back, seen from outside the core: by when a slot was proposed, and by when a follower is
-//! known to hold it durably.
+//! Measures the round-trip time of appends to each follower from outside the core: from the proposal of a
+//! slot until the follower is known to hold it durably.
 
 use super::timings;
 use hdrhistogram::Histogram;
 use quorate_core::base::{Instant, NodeId, Slot};
 use std::collections::VecDeque;
 
-/// Proposals that are remembered; a follower that is farther behind is timed again once it has caught up.
-const LEFT_MAX: usize = 4096;
+/// The most proposals that are remembered. A follower that is further behind is timed again once it has
+/// caught up.
+const SENT_MAX: usize = 4096;
 
 /// The round trips of one leader.
 pub(super) struct Trips {
-    /// When each slot's append left. Invariant: slots rise.
+    /// When each slot's append was sent. Invariant: slots are increasing.
     left: VecDeque<(Slot, Instant)>,
-    /// How far each follower was when it was last looked at.
+    /// Each follower's match index at the last observation.
     matched: Vec<(NodeId, Slot)>,
     pub nanos: Histogram<u64>,
 }
@@ -22,24 +23,25 @@ impl Trips {
     pub fn new() -> Trips {
         Trips { left: VecDeque::new(), matched: Vec::new(), nanos: timings::unallocated() }
     }
-    /// The append of `slot` leaves.
-    pub fn leaves(&mut self, slot: Slot, now: Instant) {
+    /// Records that the append of `slot` was sent.
+    pub fn record_sent(&mut self, slot: Slot, now: Instant) {
         assert!(self.left.back().is_none_or(|(last, _)| *last < slot), "slots rise");
-        if self.left.len() == LEFT_MAX {
+        if self.left.len() == SENT_MAX {
             self.left.pop_front();
         }
         self.left.push_back((slot, now));
     }
-    /// Whether anybody's acknowledgement is waited for.
+    /// Whether no acknowledgement is outstanding.
     pub fn is_empty(&self) -> bool {
         self.left.is_empty()
     }
-    /// Leadership is over.
+    /// Called when leadership ends.
     pub fn clear(&mut self) {
         self.left.clear();
         self.matched.clear();
     }
-    /// The followers hold so much: each that holds more than before is one trip, that of the newest slot it has come to.
+    /// Takes the followers' match indexes. Each follower that has advanced yields one sample, for the newest
+    /// slot that it has reached.
     pub fn observe(&mut self, now: Instant, followers: impl Iterator<Item = (NodeId, Slot)>) {
         let mut all = None::<Slot>;
         for (id, slot) in followers {
@@ -75,7 +77,7 @@ mod tests {
     fn each_followers_acknowledgement_is_one_trip_of_its_newest_slot() {
         let mut trips = Trips::new();
         let standing = |a, b| [(NodeId(2), Slot(a)), (NodeId(3), Slot(b))].into_iter();
-        (1..=3).for_each(|slot| trips.leaves(Slot(slot), Instant(slot * 1_000_000)));
+        (1..=3).for_each(|slot| trips.record_sent(Slot(slot), Instant(slot * 1_000_000)));
         trips.observe(Instant(5_000_000), standing(2, 0));
         assert_eq!((trips.nanos.len(), trips.nanos.max() / 100_000), (1, 30), "of slot 2, not of slot 1");
         trips.observe(Instant(6_000_000), standing(2, 0));
@@ -87,10 +89,10 @@ mod tests {
     #[test]
     fn a_follower_that_never_answers_costs_a_bounded_memory() {
         let mut trips = Trips::new();
-        for slot in 1..=3 * LEFT_MAX as u64 {
-            trips.leaves(Slot(slot), Instant(slot));
+        for slot in 1..=3 * SENT_MAX as u64 {
+            trips.record_sent(Slot(slot), Instant(slot));
             trips.observe(Instant(slot), [(NodeId(2), Slot(slot)), (NodeId(3), Slot::ZERO)].into_iter());
         }
-        assert_eq!((trips.left.len(), trips.nanos.len()), (LEFT_MAX, 3 * LEFT_MAX as u64));
+        assert_eq!((trips.left.len(), trips.nanos.len()), (SENT_MAX, 3 * SENT_MAX as u64));
     }
 }

@@ -1,12 +1,12 @@
-//! Takes the batches of this node's clients to whoever leads, and knows what may have become of each.
+//! [`Route`]: sends the batches of this node's clients to the leader, and tracks whether each may have been appended.
 //!
-//! A batch is outstanding from its submission until this node sees it take effect, or gives it up. It is handed to the leader again
-//! after a change of leader, a loss on the link, or a long silence: the rule of `wire::sequence` makes repetition harmless and keeps
-//! the order. What counts is honesty in giving up: a batch that was certainly never appended fails with a retryable answer, one
-//! that may have been appended is *indeterminate*.
+//! A batch is outstanding from its submission until this node sees it take effect or gives up on it. It is
+//! resent after a change of leader, a loss on the link, or a timeout. The rule of `wire::sequence` makes
+//! duplicates harmless and preserves the order. Failures must be accurate: a batch that was certainly never
+//! appended fails with a retryable error, and one that may have been appended is *indeterminate*.
 //!
-//! While a crash-tolerant leader decides batches only after their time limit, silence causes no retry, because the copies would sustain its
-//! backlog.
+//! While a crash-tolerant leader commits batches only after their time limit, a timeout causes no retry,
+//! because the copies would prolong its backlog.
 
 use super::window::Window;
 use quorate_core::base::canary::{self, Canary};
@@ -18,20 +18,20 @@ use quorate_core::wire::sequence::{Verdict, classify};
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// How long and how much.
+/// The timeouts and size limits of a route.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// How long a batch that was not appended waits for a leader.
     pub write_wait: Duration,
     /// How long a batch that may have been appended waits for its effect.
     pub answer_within: Duration,
-    /// After which silence of the leader a batch is sent again.
+    /// A batch is resent if the leader has not responded for this long.
     pub retry_after: Duration,
-    /// How long to wait before asking a node again that has refused.
+    /// How long to wait before retrying at a node that has refused.
     pub refused_pause: Duration,
-    /// Most outstanding batches; no more are taken.
+    /// The most outstanding batches. No more are accepted.
     pub batches_max: usize,
-    /// Most bytes of outstanding batches; no more are taken.
+    /// The most bytes of outstanding batches. No more are accepted.
     pub bytes_max: usize,
 }
 
@@ -48,7 +48,7 @@ impl Default for Options {
     }
 }
 
-/// By how much attempts of one batch are apart with [`Canary::ForwardRenumbered`].
+/// The difference between the sequence numbers of a batch's attempts under [`Canary::ForwardRenumbered`].
 const RENUMBERED: u64 = 1 << 32;
 
 struct Pending {
@@ -56,49 +56,49 @@ struct Pending {
     body: Body,
     growth: u64,
     submitted: Instant,
-    /// Its time limits count from here. Waiting for the window does not count while the group makes progress.
+    /// When the batch's time limits began. Waiting for the window does not count while the group makes
+    /// progress.
     since: Instant,
-    /// When this leader got it first, and how many bytes were ahead of it.
+    /// When the batch was first sent to the current leader, and how many bytes were ahead of it.
     timed: Option<(Instant, usize)>,
-    /// To whom, and when; `None` while it waits for a leader.
+    /// The destination and time of the current attempt; `None` while the batch waits to be sent.
     sent: Option<(NodeId, Instant)>,
-    /// How often it was handed to a leader.
+    /// How many times the batch was sent to a leader.
     attempts: u32,
-    /// An earlier attempt has neither been refused nor taken effect: it may be in some log.
-    loose: bool,
-    /// The floor of the present attempt.
+    /// Whether an earlier attempt has neither been refused nor taken effect, and so may be in some log.
+    may_be_appended: bool,
+    /// The origin's lowest pending sequence number at the time of the current attempt.
     min_pending: u64,
-    /// The present attempt was decided without effect, because an earlier batch was missing.
+    /// Whether the current attempt was committed without effect, because an earlier batch was missing.
     skipped: bool,
 }
 
 impl Pending {
     fn certainly_not_appended(&self) -> bool {
-        !self.loose && self.sent.is_none()
+        !self.may_be_appended && self.sent.is_none()
     }
-    /// Under which number an attempt goes out. Always the same, or a repetition would not be known as one.
+    /// The sequence number of an attempt. It never changes, or duplicates could not be detected.
     fn number(&self) -> u64 {
         let again = u64::from(self.attempts.saturating_sub(1)) * RENUMBERED;
         if canary::on(Canary::ForwardRenumbered) { self.sequence + again } else { self.sequence }
     }
-    /// The present attempt's outcome will not be waited for.
-    fn let_go(&mut self) {
-        self.loose |= self.sent.take().is_some();
+    /// Stops waiting for the outcome of the current attempt.
+    fn abandon_attempt(&mut self) {
+        self.may_be_appended |= self.sent.take().is_some();
     }
 }
 
 /// A batch on its way to the leader.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Dispatch {
-    /// Who leads; perhaps this node.
+    /// The leader, which may be this node.
     pub to: NodeId,
     /// The number of this attempt to send the batch.
     pub attempt: u32,
-    /// The batch to send.
     pub batch: Batch,
 }
 
-/// The outstanding batches of one front for one group.
+/// The outstanding batches of one front end for one group.
 pub(crate) struct Route {
     origin: Origin,
     options: Options,
@@ -106,23 +106,25 @@ pub(crate) struct Route {
     applied: u64,
     /// The newest batch that was submitted.
     submitted: u64,
-    /// Invariant: sequences rise from front to back.
+    /// Invariant: sequence numbers increase from front to back.
     outstanding: VecDeque<Pending>,
     bytes: usize,
     leader: Option<NodeId>,
-    /// Not before then is anything handed to the leader (it has just refused).
+    /// Nothing is sent before this time, because the leader has just refused a batch.
     pause_until: Instant,
     window: Option<Window>,
-    /// The last batches wait for the window.
+    /// Whether the last batches are waiting for the window.
     is_held: bool,
-    /// Whether a leader that is late is taken to be busy. A Byzantine one could use that to keep retries from the other replicas.
+    /// Whether a late leader is assumed to be busy. A Byzantine leader could exploit that to keep retries
+    /// from reaching the other replicas.
     trusts_leader: bool,
-    /// Silence causes no retry before then. A leader that decides batches after their time limit has a backlog, which copies would sustain.
+    /// A timeout causes no retry before this time. A leader that commits batches after their time limit has a
+    /// backlog, which copies would prolong.
     busy_until: Instant,
 }
 
 impl Route {
-    /// No batch yet; the first will have sequence 1.
+    /// Creates an empty route. The first batch will have sequence number 1.
     pub fn new(origin: Origin, options: Options) -> Route {
         Route {
             origin,
@@ -149,7 +151,8 @@ impl Route {
         Route { trusts_leader, ..self }
     }
 
-    /// Continues the route of an earlier core, under this one's time limits. Its outstanding batches go again.
+    /// Continues the route of an earlier core, with this route's time limits. Its outstanding batches are
+    /// resent.
     pub(super) fn take_over(&mut self, earlier: Route) {
         *self = Route {
             options: self.options,
@@ -160,7 +163,6 @@ impl Route {
         self.follow(None);
     }
 
-    /// Returns the origin of the batches that this route carries.
     pub fn origin(&self) -> Origin {
         self.origin
     }
@@ -181,12 +183,11 @@ impl Route {
         let index = self.outstanding.binary_search_by_key(&sequence, |p| p.sequence).ok()?;
         Some(self.outstanding[index].submitted)
     }
-    /// Whether none is outstanding.
     pub fn is_empty(&self) -> bool {
         self.outstanding.is_empty()
     }
 
-    /// Takes a batch of the front. Sequences rise.
+    /// Queues a batch from the front end. Sequence numbers must increase.
     pub fn submit(&mut self, now: Instant, sequence: u64, body: Body, growth: u64) {
         assert!(self.outstanding.back().map_or(self.applied, |p| p.sequence) < sequence, "sequences rise");
         self.submitted = sequence;
@@ -198,7 +199,7 @@ impl Route {
             submitted: now,
             sent: None,
             attempts: 0,
-            loose: false,
+            may_be_appended: false,
             since: now,
             timed: None,
             min_pending: 0,
@@ -206,7 +207,8 @@ impl Route {
         });
     }
 
-    /// Who leads now. After a change everything outstanding goes to the new leader, in order.
+    /// Sets the current leader. After a change, all outstanding batches are resent to the new leader, in
+    /// order.
     pub fn follow(&mut self, leader: Option<NodeId>) {
         if self.leader == leader {
             return;
@@ -220,23 +222,23 @@ impl Route {
         }
         for pending in &mut self.outstanding {
             pending.timed = None;
-            pending.let_go();
+            pending.abandon_attempt();
         }
     }
 
-    /// A long reply is arriving, and the others wait behind it. The time limits begin again.
+    /// Restarts the time limits, because a long reply is arriving and the others are queued behind it.
     pub(super) fn extend(&mut self, now: Instant) {
         self.outstanding.iter_mut().for_each(|pending| pending.since = now);
         self.busy_until = now.after(self.options.retry_after);
     }
 
-    /// What was sent to `peer` may be lost.
+    /// Marks the batches sent to `peer` for resending, because they may have been lost.
     pub fn lost(&mut self, peer: NodeId) {
         let to_peer = |p: &&mut Pending| p.sent.is_some_and(|(to, _)| to == peer);
-        self.outstanding.iter_mut().filter(to_peer).for_each(Pending::let_go);
+        self.outstanding.iter_mut().filter(to_peer).for_each(Pending::abandon_attempt);
     }
 
-    /// Hands over what waits, in order, if somebody leads.
+    /// Sends the waiting batches in order, if there is a leader.
     pub fn dispatch(&mut self, now: Instant, out: &mut Vec<Dispatch>) {
         self.is_held = false;
         let Some(to) = self.leader else { return };
@@ -248,8 +250,8 @@ impl Route {
         let Some(first) = self.outstanding.iter().position(|p| p.sent.is_none()) else { return };
         let mut ahead = self.bytes - self.outstanding.range(first..).map(|p| p.body.len()).sum::<usize>();
         for (index, pending) in self.outstanding.iter_mut().enumerate().skip(first) {
-            // Behind a batch that goes again, those after it go again too: without it they had no effect.
-            pending.let_go();
+            // When a batch is resent, all later ones are resent too, because they had no effect without it.
+            pending.abandon_attempt();
             self.is_held = self.window.is_some_and(|window| !window.admits(index, ahead));
             if self.is_held {
                 continue;
@@ -269,14 +271,15 @@ impl Route {
         }
     }
 
-    /// Others than the leader have heard of this batch, and may have it ordered whatever a leader says.
+    /// Records that replicas other than the leader have seen this batch, so it may be ordered even if a
+    /// leader refuses it.
     pub fn loosen(&mut self, sequence: u64) {
         if let Ok(index) = self.outstanding.binary_search_by_key(&sequence, |p| p.sequence) {
-            self.outstanding[index].loose = true;
+            self.outstanding[index].may_be_appended = true;
         }
     }
 
-    /// `from` says that it did not append this attempt. A batch that fails for good is returned.
+    /// Records that `from` did not append this attempt. Returns the batch's failure if it is final.
     pub fn refused(
         &mut self,
         now: Instant,
@@ -303,7 +306,7 @@ impl Route {
         }
     }
 
-    /// Whether this route can have made the batch `sequence`, with `body` if that is known.
+    /// Whether this route can have created the batch `sequence`, with `body` if that is known.
     pub(super) fn may_have_made(&self, sequence: u64, body: Option<&Body>) -> bool {
         let has_other_body = match (self.outstanding.binary_search_by_key(&sequence, |p| p.sequence), body) {
             (Ok(at), Some(body)) => self.outstanding[at].body.digest() != body.digest(),
@@ -312,7 +315,7 @@ impl Route {
         (sequence <= self.submitted && !has_other_body) || canary::on(Canary::ForwardRenumbered)
     }
 
-    /// A batch of this origin stands in the decided log. Says whether it takes effect there.
+    /// Records that a batch of this origin is committed. Returns whether it takes effect.
     pub fn committed(&mut self, sequence: u64, min_pending: u64) -> Verdict {
         if canary::on(Canary::ForwardRenumbered) {
             self.settle(sequence);
@@ -349,16 +352,17 @@ impl Route {
         }
     }
 
-    /// Sends all again if the oldest batch was skipped for one that is given up. Otherwise each new batch would wait for a skipped one.
+    /// Resends all batches if the oldest was skipped because of one that has been given up. Otherwise each
+    /// new batch would wait for a skipped one.
     fn repeat_skipped(&mut self) {
         let is_stuck =
             |p: &Pending| p.skipped && classify(self.applied, p.sequence, p.min_pending) == Verdict::Gap;
         if self.outstanding.front().is_some_and(is_stuck) {
-            self.outstanding.iter_mut().for_each(Pending::let_go);
+            self.outstanding.iter_mut().for_each(Pending::abandon_attempt);
         }
     }
 
-    /// Everything up to `sequence` has taken effect or never will.
+    /// Removes the batches up to `sequence`, which have taken effect or never will.
     pub fn settle(&mut self, sequence: u64) {
         let sequence = if canary::on(Canary::ForwardRenumbered) { sequence % RENUMBERED } else { sequence };
         self.applied = self.applied.max(sequence);
@@ -368,7 +372,8 @@ impl Route {
         }
     }
 
-    /// Gives up what has waited too long, and hands over anew what the leader has not answered.
+    /// Fails the batches that have waited too long, and marks those that the leader has not answered for
+    /// resending.
     pub fn expire(&mut self, now: Instant, failed: &mut Vec<(u64, Failure)>) {
         let mut index = 0;
         while let Some(pending) = self.outstanding.get(index) {
@@ -387,11 +392,11 @@ impl Route {
             }
         }
         if self.retry_at().is_some_and(|at| at <= now) {
-            self.outstanding.iter_mut().for_each(Pending::let_go);
+            self.outstanding.iter_mut().for_each(Pending::abandon_attempt);
         }
     }
 
-    /// Fails everything that was certainly not appended: the node is going down.
+    /// Fails every batch that was certainly not appended, because the node is shutting down.
     pub fn drain(&mut self, failed: &mut Vec<(u64, Failure)>) {
         while let Some(index) = self.outstanding.iter().position(Pending::certainly_not_appended) {
             failed.push((self.outstanding[index].sequence, Failure::Draining));
@@ -431,7 +436,7 @@ impl Route {
     /// When `expire` or `dispatch` has something to do.
     pub fn deadline(&self) -> Option<Instant> {
         let due = self.outstanding.iter().map(|p| match p.sent {
-            None if !p.loose => p.since.after(self.unsent_wait()),
+            None if !p.may_be_appended => p.since.after(self.unsent_wait()),
             _ => p.since.after(self.options.answer_within),
         });
 
@@ -441,22 +446,22 @@ impl Route {
         due.chain(self.retry_at()).chain(waits.then_some(self.pause_until)).min()
     }
 
-    /// Later batches would wait for this one, so they go again unless the leader has it. Repeating them after each timeout would
-    /// fill a slow leader's log faster than it drains.
+    /// Removes a failed batch. Later batches would wait for it, so they are resent unless the leader has it.
+    /// Resending them after every timeout would fill a slow leader's log faster than it drains.
     fn give_up(&mut self, index: usize) {
         let gone = self.outstanding.remove(index).expect("the caller found it");
         self.bytes -= gone.body.len();
         if gone.sent.is_none() {
-            self.outstanding.iter_mut().skip(index).for_each(Pending::let_go);
+            self.outstanding.iter_mut().skip(index).for_each(Pending::abandon_attempt);
         }
         self.repeat_skipped();
     }
 }
 
-/// What a refused batch fails with. `None` if another attempt follows.
+/// The failure for a refused batch, or `None` if it will be retried.
 pub(super) fn failure_of(why: Refusal) -> Option<Failure> {
     match why {
-        // A node signs all that it forwards, so nobody who is correct answers it so.
+        // A node signs everything that it forwards, so no correct replica refuses it as `Unsigned`.
         Refusal::NotLeader | Refusal::Draining | Refusal::Unsigned => None,
         Refusal::Overloaded => Some(Failure::Overloaded),
         Refusal::OutOfMemory => Some(Failure::OutOfMemory),
@@ -551,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_after_a_loose_attempt_decides_nothing() {
+    fn a_refusal_is_not_final_if_an_earlier_attempt_may_be_appended() {
         let mut r = route();
         r.follow(Some(LEADER));
         submit(&mut r, 1);
@@ -568,7 +573,7 @@ mod tests {
     }
 
     #[test]
-    fn those_behind_a_batch_that_is_given_up_go_again_with_a_higher_floor() {
+    fn batches_after_a_failed_one_are_resent_with_a_higher_min_pending() {
         let mut r = route();
         r.follow(Some(LEADER));
         (1..=3).for_each(|s| submit(&mut r, s));
@@ -631,7 +636,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_makes_everything_go_again() {
+    fn a_timeout_resends_all_batches() {
         let mut r = route();
         r.follow(Some(LEADER));
         submit(&mut r, 1);

@@ -1,7 +1,7 @@
 //! [`RoutedReads`]: a replica's side of the bounded and local reads that non-members send it (`read_router`).
 //!
-//! A read waits until the store has applied a batch of its sender, so the sender's clients see their own writes. Nothing is refused: the
-//! sender goes through the log if no reply comes.
+//! A read waits until the store has applied the sender's batch that it names, so the sender's clients see
+//! their own writes. No read is refused: the sender falls back to the log if no reply arrives.
 
 use super::group::GroupReplica;
 use super::read_modes::{FreshClock, ReadPolicy};
@@ -16,7 +16,7 @@ use quorate_front::native::WINDOW;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// By the non-member's id as a client.
+/// The waiting reads, by the non-member's client id.
 #[derive(Default)]
 pub(super) struct RoutedReads {
     senders: SortedMap<NodeId, Sender>,
@@ -25,10 +25,10 @@ pub(super) struct RoutedReads {
 
 #[derive(Default)]
 struct Sender {
-    /// The incarnation, and the newest of its batches that has certainly taken effect.
+    /// The sender's incarnation. `sequence` is its newest batch that has certainly taken effect.
     boot: u64,
     sequence: u64,
-    /// The slots of the batches up to that one, until they are applied.
+    /// The slots of the batches up to `sequence`, until they are applied.
     unapplied: VecDeque<(u64, Slot)>,
     /// At most [`WINDOW`], as at the sender.
     reads: VecDeque<Waiting>,
@@ -39,7 +39,8 @@ struct Waiting {
     id: u64,
     after: u64,
     bound: Option<Duration>,
-    /// The earliest read-index request that keeps the bound. It needs a clock that was read after the arrival.
+    /// The earliest time of a read-index request that satisfies the staleness bound. It must be computed from
+    /// a clock reading after the read arrived.
     since: Option<Instant>,
     body: Body,
 }
@@ -67,7 +68,8 @@ impl<E: ProtocolExt> GroupReplica<E> {
         if sender.boot == entry.origin.boot
             && classify(sender.sequence, entry.sequence, entry.min_pending) == Verdict::Applied
         {
-            // A reader may wait for a batch that was skipped, so this one stands for all after the previous.
+            // A read may wait for a batch that was skipped, so this entry stands for all batches since the
+            // previous one.
             let first = std::mem::replace(&mut sender.sequence, entry.sequence).saturating_add(1);
             match sender.unapplied.get_mut(WINDOW) {
                 Some((_, newest)) => *newest = entry.slot,

@@ -144,9 +144,9 @@ pub struct Shard<E> {
     is_eligible: bool,
     /// When a repeated drain may begin new attempts to transfer leadership.
     yield_again_at: Instant,
-    /// The groups whose files are damaged. That outlasts a change of the era.
+    /// The groups whose files are damaged. They stay suspended across a change of era.
     suspended: SortedSet<GroupId>,
-    /// The number of the last marker that it has sent.
+    /// The number of the last marker entry that this shard has sent.
     markers: u64,
 }
 
@@ -195,7 +195,7 @@ impl<E: ProtocolExt> Shard<E> {
         self.times = Some(times);
     }
 
-    /// These groups get no input, once they are added.
+    /// Suspends these groups, so that they get no input once they are added.
     pub fn suspend(&mut self, groups: impl Iterator<Item = GroupId>) {
         self.suspended.extend(groups);
     }
@@ -436,7 +436,7 @@ impl<E: ProtocolExt> Shard<E> {
         }
     }
     /// How many messages were dropped because the disk or the gate was full.
-    pub(crate) fn unroomed(&self) -> u64 {
+    pub(crate) fn dropped_messages(&self) -> u64 {
         self.messages_dropped
     }
     fn is_low_on_space(&self) -> bool {
@@ -471,7 +471,7 @@ impl<E: ProtocolExt> Shard<E> {
         };
         replica.applied(slot);
         replica.store_busy_since = None;
-        replica.store_says(memory, due);
+        replica.set_store_status(memory, due);
         self.step(now, group, |_| Input::Applied { slot });
     }
 
@@ -640,7 +640,7 @@ impl<E: ProtocolExt> Shard<E> {
             replica.step(now, Input::Clock { clock }, &mut self.outbox);
         } else if replica.capabilities.is_eventual() && clock != Stamp::ZERO {
             self.outbox.enter(group);
-            replica.tell_time(now, self.majority_time.unwrap_or(clock), self.clock_ceiling, &mut self.outbox);
+            replica.set_time(now, self.majority_time.unwrap_or(clock), self.clock_ceiling, &mut self.outbox);
         }
     }
 
@@ -687,7 +687,7 @@ impl<E: ProtocolExt> Shard<E> {
             replica.step(now, Input::Links { linked }, &mut self.outbox);
         }
         if replica.capabilities.is_eventual() {
-            replica.tell_time(now, self.majority_time.unwrap_or(clock), self.clock_ceiling, &mut self.outbox);
+            replica.set_time(now, self.majority_time.unwrap_or(clock), self.clock_ceiling, &mut self.outbox);
         }
         let may_lease = self.read_policy.may_lease;
         self.read_policy.may_lease &= replica.era.allows_leases();

@@ -1,13 +1,16 @@
 //! [`StaleReads`]: the bounded, local and degrading reads of one group.
 //!
-//! A read index that was requested at time t covers every write that was acknowledged before t. So a replica that has committed up to
-//! that index is at most `now - t` stale, measured on its own monotonic clock alone. This holds for every protocol, and for a group
-//! without writes. Heartbeats prove nothing of the kind: they may have been delayed, or come from a deposed leader.
+//! A read index that was requested at time t covers every write that was acknowledged before t. So a replica
+//! that has committed up to that index is at most `now - t` stale, measured on its own monotonic clock alone.
+//! This holds for every protocol, and for a group without writes. Heartbeats give no such bound: they may
+//! have been delayed, or come from a deposed leader.
 //!
-//! A degrading read first waits for an index that is requested after it, which makes it linearizable. It falls back to a bounded read
-//! after half of `Options::wait`, and at once if no leader is known or an earlier request has been unanswered for that long.
+//! A degrading read first waits for an index that is requested after it arrives, which makes it linearizable.
+//! It falls back to a bounded read after half of `Options::wait`, or immediately if no leader is known or an
+//! earlier request has been unanswered for that long.
 //!
-//! Reads with the same mode leave in the order of their arrival, so the reads of a connection never go back in time.
+//! Reads with the same mode are served in order of arrival, so the reads of a connection never go back in
+//! time.
 
 use super::reads::Options;
 use bytes::Bytes;
@@ -28,11 +31,12 @@ struct Waiting {
     submitted: Instant,
     /// `None` for local reads.
     bound: Option<Duration>,
-    /// The earliest request whose read index keeps the bound. Set by `note_clock`.
+    /// The earliest time of a read-index request that satisfies the bound. Set by `note_clock`.
     since: Instant,
-    /// Of a degrading read: the newest round that was requested before it. The index of any later round is linearizable for it.
+    /// For a degrading read, the newest round that was requested before it arrived. The index of any later
+    /// round makes it linearizable.
     after_round: Option<u64>,
-    /// It is a degrading read that has not fallen back.
+    /// Whether this is a degrading read that has not fallen back.
     is_strict: bool,
 }
 
@@ -53,20 +57,20 @@ struct Request {
 pub(super) struct StaleReads {
     options: Options,
     waiting: VecDeque<Waiting>,
-    /// How many of the last of `waiting` have not seen the clock yet.
+    /// How many reads at the end of `waiting` have not been through `note_clock` yet.
     unclocked: usize,
-    /// Invariant: rounds rise.
+    /// Invariant: rounds are increasing.
     requests: VecDeque<Request>,
     /// The time and the index of the newest request whose index is committed here.
     confirmed: Option<(Instant, Slot)>,
-    /// The rounds of that request, and of the newest one.
+    /// The round of the request in `confirmed`. `asked_round` is that of the newest request.
     confirmed_round: u64,
     asked_round: u64,
     /// The end of the log at the start. A restart forgets the commit index, so the store then lacks entries that it had applied.
     logged: Slot,
-    /// The least that a local read must see, once the replica has committed it.
+    /// The lowest slot that a local read must see. Set once the replica has committed it.
     recovered: Option<Slot>,
-    /// A request should leave in this burst although no read waits for it.
+    /// Whether to request a read index in this turn although no read waits for it.
     wants_refresh: bool,
     pause_until: Instant,
 }
@@ -100,7 +104,7 @@ impl StaleReads {
         self.unclocked += usize::from(bound.is_some() || 0 < self.unclocked);
     }
 
-    /// Takes a degrading read. Without `may_read` nobody can be asked for an index.
+    /// Queues a degrading read. `may_read` says whether a read index can be requested.
     pub fn submit_degrading(
         &mut self,
         now: Instant,
@@ -108,7 +112,8 @@ impl StaleReads {
         bound: Duration,
         may_read: bool,
     ) {
-        // A request that nothing has followed may have been lost in a partition that has since healed.
+        // An old request with no recent successor may have been lost in a network split that has since
+        // healed.
         let is_stalled = self.requests.front().zip(self.requests.back()).is_some_and(|(oldest, newest)| {
             self.strict_timeout() <= now.since(oldest.asked) && now.since(newest.asked) < self.options.wait
         });
@@ -133,7 +138,8 @@ impl StaleReads {
     pub fn needs_clock(&self) -> bool {
         0 < self.unclocked
     }
-    /// Turns the bounds of the new reads into instants. Past half a bound it refreshes the index, so that steady reads never wait.
+    /// Converts the bounds of the new reads into instants. Refreshes the index once it is older than half a
+    /// bound, so that a steady stream of reads never waits.
     pub fn note_clock(&mut self, clock: ReadClock) {
         let unclocked = std::mem::take(&mut self.unclocked);
         let (confirmed, mut is_aging) = (self.confirmed.map(|(asked, _)| asked), false);
@@ -152,9 +158,9 @@ impl StaleReads {
         is_old
     }
 
-    /// Whether to request a read index now. Call it once in each burst.
+    /// Whether to request a read index now. Must be called once per turn.
     #[inline]
-    pub fn take_wish(&mut self, now: Instant) -> bool {
+    pub fn should_request_index(&mut self, now: Instant) -> bool {
         if !self.wants_refresh && self.waiting.is_empty() {
             return false;
         }
@@ -178,15 +184,15 @@ impl StaleReads {
         unserved.map(request_at).min()
     }
 
-    /// A read index that does not rest on a lease is being requested, for whichever reason.
+    /// Records that a read index that does not rely on a lease is being requested, for any reason.
     #[inline]
     pub fn asked(&mut self, now: Instant, round: u64) {
-        // The oldest are the first to be answered.
+        // Keep the oldest requests, because they are answered first.
         self.requests.truncate(REQUESTS_MAX - 1);
         self.requests.push_back(Request { round, asked: now, slot: None });
         self.asked_round = round;
     }
-    /// The index of a round also covers the earlier ones.
+    /// Records the read index of a round, which also covers the earlier rounds.
     pub fn granted(&mut self, now: Instant, round: u64, slot: Slot) {
         for request in self.requests.iter_mut().filter(|r| r.round <= round && r.slot.is_none()) {
             request.slot = Some(slot);
@@ -199,7 +205,7 @@ impl StaleReads {
         self.requests.retain(|request| round < request.round || request.slot.is_some());
         self.pause_until = now.after(self.options.refused_pause);
     }
-    /// The leader has changed, so the open requests will not be answered.
+    /// Forgets the unanswered requests, because the leader has changed.
     pub fn follow(&mut self) {
         self.requests.retain(|request| request.slot.is_some());
         self.pause_until = Instant::ZERO;
@@ -214,7 +220,7 @@ impl StaleReads {
             (self.confirmed, self.confirmed_round) = (Some((asked, slot)), round);
             self.requests.pop_front();
         }
-        // A new leader may have cut the log. A replica that has committed nothing may have just joined.
+        // A new leader may have truncated the log. A replica that has committed nothing may have just joined.
         if self.recovered.is_none()
             && (self.confirmed.is_some() || (Slot::ZERO < commit && self.logged.min(last()) <= commit))
         {
@@ -233,7 +239,8 @@ impl StaleReads {
     /// The slot that a read must see, if the replica is recent enough. `since` is `None` for a local read.
     pub fn slot_since(&self, since: Option<Instant>) -> Option<Slot> {
         let slot = self.confirmed.map(|(_, slot)| slot);
-        // The staleness that clients are told counts from the confirmed index, so a local read sees that too.
+        // The staleness reported to clients counts from the confirmed index, so a local read must see that
+        // index too.
         if since.is_some() { slot.filter(|_| since <= self.confirmed_at()) } else { self.recovered.max(slot) }
     }
     fn is_linearizable(&self, read: &Waiting) -> bool {
@@ -275,7 +282,8 @@ impl StaleReads {
         self.waiting.drain(..).map(|read| read.id)
     }
 
-    /// When a read fails or falls back, or a request is due. Nobody can be asked unless `may_read`.
+    /// When a read next fails or falls back, or a read-index request is due. Requests count only if
+    /// `may_read`.
     #[inline]
     pub fn deadline(&self, may_read: bool) -> Option<Instant> {
         let fails_at = self.waiting.front()?.submitted.after(self.options.wait);
@@ -317,16 +325,16 @@ mod tests {
     fn a_bound_counts_from_the_request_less_the_drift_and_needs_the_commit() {
         let mut reads = StaleReads::new(Options::default(), Slot::ZERO);
         submit(&mut reads, 5_000, 1, 1_000);
-        assert!(reads.take_wish(at(5_000)));
+        assert!(reads.should_request_index(at(5_000)));
         reads.asked(at(5_000), 1);
-        assert!(!reads.take_wish(at(5_001)), "a request is under way");
+        assert!(!reads.should_request_index(at(5_001)), "a request is under way");
         reads.granted(at(5_400), 1, Slot(7));
         assert_eq!(serve(&mut reads, 5_400, 6).0, [0; 0]);
         assert_eq!(serve(&mut reads, 5_400, 7).0, [1]);
         submit(&mut reads, 5_440, 2, 1_000);
-        assert!(!reads.take_wish(at(5_440)));
+        assert!(!reads.should_request_index(at(5_440)));
         submit(&mut reads, 5_900, 3, 1_000);
-        assert!(reads.take_wish(at(5_900)), "past half the bound");
+        assert!(reads.should_request_index(at(5_900)), "past half the bound");
         submit(&mut reads, 5_901, 4, 1_000);
         submit(&mut reads, 5_901, 5, 60_000);
         assert_eq!(serve(&mut reads, 5_901, 7).0, [2, 3, 5], "a tight bound does not hold up a loose one");
@@ -345,7 +353,7 @@ mod tests {
         degrade(&mut reads, 5_000, 1);
         reads.granted(at(5_000), 1, Slot(1));
         assert_eq!(serve(&mut reads, 5_000, 1).0, [0; 0], "the index was requested before the read");
-        assert!(reads.take_wish(at(5_000)));
+        assert!(reads.should_request_index(at(5_000)));
         reads.asked(at(5_000), 2);
         reads.granted(at(5_001), 2, Slot(1));
         assert_eq!(serve(&mut reads, 5_001, 1).0, [1]);
@@ -370,7 +378,7 @@ mod tests {
         reads.submit(at(20), 1, Bytes::new(), Some(Duration::from_secs(60)));
         reads.note_clock(ReadClock { now: at(20), trusted_since: at(20), drift_percent: 10 });
         assert_eq!(serve(&mut reads, 20, 1).0, [0; 0]);
-        assert!(reads.take_wish(at(20)));
+        assert!(reads.should_request_index(at(20)));
     }
 
     #[test]

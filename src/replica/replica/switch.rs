@@ -1,11 +1,13 @@
-//! [`Agreement`]: when a replica may leave a sealed era. It does no I/O.
+//! [`Agreement`]: decides when a replica may leave the old era of a protocol switch. An *era* is the period in which a group runs one protocol, and its log ends at a *stop slot*. This module does no I/O.
 //!
-//! A replica that leaves stops helping others to reach the seal, and one that has not reached it starts the next era without a state. So
-//! none may leave before a quorum can get the sealed state from their own disks, and once one has left, all must. That is Bracha's
-//! reliable broadcast ("Asynchronous Byzantine Agreement Protocols", 1987), in which [`Stage::Stopped`] is the echo.
+//! A replica that leaves no longer helps others to reach the stop slot, and one that has not reached it
+//! starts the next era without a state. So no replica may leave before a quorum can recover the stopped state
+//! from their own disks, and once one has left, all must. That is Bracha's reliable broadcast ("Asynchronous
+//! Byzantine Agreement Protocols", 1987), in which [`Stage::Stopped`] is the echo.
 //!
-//! A replica logs that it is ready before it says so. Otherwise one could leave on the word of a member that then restarts, and of another
-//! that is lost, and the rest would be too few either to follow it or to reach the seal.
+//! A replica logs that it is ready before it announces that. Otherwise a replica could leave based on the
+//! reports of one member that then restarts and another that is lost, and the rest would be too few either to
+//! follow it or to reach the stop slot.
 
 use quorate_core::base::{Body, Instant, NodeId, NodeSet};
 use std::time::Duration;
@@ -13,16 +15,16 @@ use std::time::Duration;
 /// How long a quorum waits for the other linked members. One that is left behind needs a state transfer.
 const GRACE: Duration = Duration::from_millis(200);
 
-/// How far a replica has come towards an era.
+/// A replica's progress towards the next era.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Stage {
-    /// It runs the previous era.
+    /// The replica runs the previous era.
     Open,
-    /// It has the sealed state, and would reach it again after a restart.
+    /// The replica has the state at the stop slot, and would reach it again after a restart.
     Stopped,
-    /// It knows that a quorum has.
+    /// The replica knows that a quorum is `Stopped`.
     Ready,
-    /// It runs the era.
+    /// The replica runs the new era.
     Entered,
 }
 
@@ -47,7 +49,7 @@ pub(super) struct Agreement {
     faulty: usize,
     /// The members that have reported each stage, or a later one.
     reached: [NodeSet; 4],
-    /// When a quorum was first known to be sealed.
+    /// When a quorum was first known to be `Stopped`.
     quorum_at: Option<Instant>,
     grace: Duration,
 }
@@ -82,7 +84,7 @@ impl Agreement {
             let is_missed = |node| !stopped.contains(node) && (node == self.me || linked.contains(node));
             self.grace <= now.since(since) || !self.members.iter().any(is_missed)
         };
-        // Without Byzantine members, the one that has left is enough to make all others follow.
+        // Without Byzantine members, one replica that has left is enough to make all others follow.
         if (has_waited || self.faulty < self.at(Stage::Ready).len()) && (self.faulty == 0 || log_ready()) {
             self.report(self.me, Stage::Ready);
         }
@@ -94,7 +96,7 @@ impl Agreement {
         self.quorum_at.map(|since| since.after(self.grace))
     }
 
-    /// Whether enough correct members are ready to make all the others so.
+    /// Whether enough correct members are ready to make all the others ready too.
     pub fn may_leave(&self) -> bool {
         2 * self.faulty < self.at(Stage::Ready).len()
     }
@@ -113,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn one_byzantine_member_and_a_stranger_move_nobody() {
+    fn one_byzantine_member_and_a_non_member_advance_no_replica() {
         let mut agreement = after(&[(1, Stage::Stopped), (2, Stage::Entered), (9, Stage::Entered)]);
         assert_eq!(
             agreement.advance(Instant::ZERO.after(GRACE), NodeSet::default(), || true),
@@ -133,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_without_the_seal_follows_more_than_f_members() {
+    fn a_replica_that_has_not_stopped_follows_more_than_f_members() {
         let mut agreement = after(&[(2, Stage::Ready), (3, Stage::Entered)]);
         assert_eq!(agreement.advance(Instant::ZERO, FOUR, || true), Stage::Ready);
         assert!(agreement.may_leave());

@@ -1,15 +1,17 @@
 //! [`Window`]: congestion control for the batches that a node has in flight in one group.
 //!
-//! Batches beyond what the links and disks carry only wait in their queues, ahead of votes and heartbeats. There they run into timeouts,
-//! and their retransmissions add to the load. So, as in TCP Vegas, the window shrinks when batches take longer than on an idle path.
+//! Batches beyond the capacity of the links and disks only wait in their queues, ahead of votes and
+//! heartbeats. There they time out, and their retransmissions add to the load. So, as in TCP Vegas, the
+//! window shrinks when batches take longer than on an idle path.
 //!
-//! A batch waits for the window as long as the group decides this node's earlier batches. After `times.answer_within` without such
-//! progress, it gets `-OVERLOADED`. Non-members and native clients have a fixed window of 32 batches.
+//! A batch waits for the window as long as the group keeps committing this node's earlier batches. After
+//! `times.answer_within` without such progress, it fails with `-OVERLOADED`. Non-members and native clients
+//! have a fixed window of 32 batches.
 
 use std::time::Duration;
 
 const BYTES_MIN: usize = 512 << 10;
-/// The first window takes the allowed delay on a link of this speed.
+/// The initial window is what a link of this speed carries in the allowed delay.
 const FIRST_BYTES_PER_MS: usize = 40 << 10;
 
 #[derive(Clone, Copy, Debug)]
@@ -38,7 +40,7 @@ impl Window {
         batches < self.batches_max && bytes < self.bytes
     }
 
-    /// A batch of `bytes` has taken `latency`. It was sent behind `ahead` bytes.
+    /// Adjusts the window for a batch of `bytes` that took `latency` and was sent behind `ahead` bytes.
     pub fn sample(&mut self, bytes: usize, ahead: usize, latency: Duration) {
         let base = match self.base {
             // Only a batch with little ahead of it can show that the path has become slower.
@@ -62,7 +64,7 @@ mod tests {
 
     const BATCH: usize = 100_000;
 
-    /// The share of a link of 30 MB/s that is used in the end, and the queueing delay in milliseconds.
+    /// Returns the final utilization of a 30 MB/s link, and the queueing delay in milliseconds.
     fn settle(window: &mut Window, round_trip_ms: u64) -> (f64, u64) {
         let latency_ms = |bytes: usize| round_trip_ms.max(bytes as u64 / 30_000);
         for _ in 0..2000 {

@@ -1,4 +1,5 @@
-//! The files that keep doubts about a replica's state across a restart. They lie beside the group's snapshots, and hold a slot in decimal.
+//! Marker files that record across a restart that a replica's state is suspect. They are stored beside the
+//! group's snapshots, and hold a slot in decimal.
 
 use quorate_core::base::{GroupId, Slot, SortedMap};
 use quorate_runtime::fs;
@@ -9,7 +10,8 @@ use std::path::{Path, PathBuf};
 pub enum Mark {
     /// `GROUP.fence`: the replica was fenced when it had applied the slot.
     Fence,
-    /// `GROUP.copy`: it has installed a peer's snapshot of the slot, and no comparison has confirmed its state since.
+    /// `GROUP.copy`: the replica has installed a peer's snapshot of the slot, and no comparison has confirmed
+    /// its state since.
     Copy,
     /// `GROUP.discard`, which is empty: the next start deletes the group's snapshots.
     Discard,
@@ -32,7 +34,7 @@ impl Mark {
         fs::replace(&self.path_of(directory, group), format!("{slot}\n").as_bytes(), 0o600)
     }
 
-    /// Like `write`, for a disk that has no block left.
+    /// Like `write`, but creates an empty file, which works on a disk with no free block.
     pub(crate) fn touch(self, directory: &Path, group: GroupId) -> io::Result<()> {
         fs::File::open_or_create(&self.path_of(directory, group), 0o600)?.sync_all()?;
         fs::sync_directory(directory)

@@ -26,17 +26,17 @@ pub fn evidence(data: &Path) -> PathBuf {
     data.join("evidence")
 }
 
-/// The durable snapshots of a node, as a start finds them.
+/// A node's durable snapshots, as found at startup.
 pub trait Snapshots {
-    /// Where they lie, for messages.
+    /// Their location, for error messages.
     fn place(&self) -> PathBuf;
-    /// All of the group, newest first.
+    /// Group 1's snapshots, newest first.
     fn survey(&mut self) -> io::Result<Vec<Found>>;
-    /// All proofs that replicas lie.
+    /// Group 1's proofs of Byzantine behaviour.
     fn proofs(&mut self) -> io::Result<Vec<Bytes>>;
-    /// The bytes of one, as the state machine wrote them.
+    /// Opens a snapshot, and returns the bytes that the state machine wrote.
     fn open(&mut self, path: &Path) -> io::Result<Box<dyn Read + '_>>;
-    /// Removes unfinished ones, and those before `keep`.
+    /// Removes unfinished snapshots, and those before `keep`.
     fn sweep(&mut self, keep: Option<Slot>) -> io::Result<()>;
 
     /// The snapshots of every group, newest first. The default knows only group 1, like the methods above.
@@ -60,7 +60,7 @@ pub struct SnapshotFiles {
 }
 
 impl SnapshotFiles {
-    /// Those of the node whose data lies there.
+    /// The snapshots of the node with this data directory.
     pub fn of(data: &Path) -> SnapshotFiles {
         files_in(&snapshots(data))
     }
@@ -71,8 +71,8 @@ pub(crate) fn files_in(directory: &Path) -> SnapshotFiles {
     SnapshotFiles { directory: directory.into(), evidence: evidence(directory.parent().unwrap_or(directory)) }
 }
 
-/// Creates a directory, and makes it and its names durable. A killed process may have named a snapshot without a sync, and the log is
-/// about to be trimmed to that snapshot.
+/// Creates a directory, and syncs it. A killed process may have renamed a snapshot without a sync, and the
+/// log is about to be trimmed to that snapshot.
 fn settle(directory: &Path) -> io::Result<()> {
     fs::create_directory(directory).and_then(|()| fs::sync_directory(directory))
 }
@@ -117,9 +117,9 @@ impl Snapshots for SnapshotFiles {
 
 /// The result of loading one group's snapshot.
 pub struct Loaded {
-    /// The newest that passed its check, and before it the one before, if that is to be kept.
+    /// The newest snapshot that passed verification, preceded by the previous snapshot if that is to be kept.
     pub snapshots: Vec<(SnapshotId, PathBuf)>,
-    /// Newer ones that could not be used, the newest first.
+    /// Newer snapshots that could not be used, newest first.
     pub passed_over: Vec<PassedOver>,
 }
 
@@ -131,14 +131,14 @@ pub struct PassedOver {
 }
 
 enum Flaw {
-    /// It is not what was written.
+    /// The content is corrupt.
     Damaged(String),
-    /// It could not be read, so it may still be intact.
+    /// The file could not be read, so it may still be intact.
     Unreadable(io::Error),
 }
 
 impl PassedOver {
-    /// Its slot, its file and what is wrong with it. `None` if it may be intact.
+    /// The snapshot's slot, its file and a description of the damage. `None` if it may be intact.
     pub fn damage(&self) -> Option<(Slot, PathBuf, String)> {
         const EIO: i32 = 5;
         let why = match &self.why {
@@ -155,7 +155,7 @@ impl PassedOver {
             format!("the snapshot {} is damaged: {why}", self.path.display()),
         ))
     }
-    /// Nothing else holds what it held.
+    /// The fatal error for when nothing else covers the snapshot's data.
     pub fn error(self) -> RunError {
         let path = self.path;
         match self.why {
@@ -175,7 +175,8 @@ impl PassedOver {
     }
 }
 
-/// Loads the newest snapshot that passes its check; the log may still reach down to it, or to nothing.
+/// Loads the newest snapshot that passes verification, if any. The caller must check that the log continues
+/// from it.
 pub fn load_newest(
     snapshots: &mut dyn Snapshots,
     found: Vec<Found>,
@@ -198,12 +199,12 @@ pub fn load_newest(
             Err(why) => passed_over.push(PassedOver { slot: candidate.slot, path, why }),
         }
     }
-    // Whoever takes it checks its ranges; here it is enough to know of which slot it is.
+    // A peer that fetches the previous snapshot verifies its ranges, so only its slot is needed here.
     let previous = found.filter(|_| keeps_previous && !loaded.is_empty()).find_map(|candidate| {
         let mut file = snapshots.open(&candidate.path).ok()?;
         let mut chunk = vec![0; READ_BYTES];
         let (id, length) = beginning(&mut file, &mut chunk).ok()?;
-        // After a power cut a file that was being written over may have its old name again.
+        // After a power failure, a file that was being overwritten may have its old name again.
         let is_usable = id.slot == candidate.slot
             && values.is_none_or(|it| hold_values(&mut file, (chunk, length), id, it));
         is_usable.then_some((id, candidate.path))
@@ -212,17 +213,18 @@ pub fn load_newest(
     Loaded { snapshots: loaded, passed_over }
 }
 
-/// What is read of a snapshot at a time.
+/// The size of each read from a snapshot.
 const READ_BYTES: usize = 256 << 10;
 
-/// Of which slot a snapshot is, and how many of its bytes were read for that.
+/// Reads the start of a snapshot. Returns its id and the number of bytes read.
 fn beginning(file: &mut dyn Read, chunk: &mut [u8]) -> Result<(SnapshotId, usize), String> {
     let length = fill(file, chunk).map_err(|e| e.to_string())?;
     let id = store::id_of(&chunk[..length]);
     Ok((id.map_err(|flaw| format!("{flaw}, while reading bytes 0 to {length}"))?, length))
 }
 
-/// Keeps the values of a checkpoint that is not loaded, whose first `length` bytes are in `chunk`. Returns false if it lacks one.
+/// Retains the long values of a snapshot that is not loaded, whose first `length` bytes are in `chunk`.
+/// Returns false if a value is missing.
 fn hold_values(
     file: &mut dyn Read,
     (mut chunk, mut length): (Vec<u8>, usize),
@@ -245,7 +247,8 @@ fn hold_values(
     is_whole && inspection.finish().is_ok()
 }
 
-/// With `values`, those that an old snapshot has beyond the cache are written as it is read.
+/// Loads a snapshot into the store. With `values`, long values of an old snapshot that exceed the cache are
+/// written to disk while it is read.
 fn load_one(
     file: &mut dyn Read,
     store: &mut Store,
@@ -257,7 +260,7 @@ fn load_one(
     let mut feed = || {
         while 0 < length {
             let end = offset + length as u64;
-            // Not every flaw has a place of its own.
+            // Not every error carries its own offset.
             let place = |flaw| format!("{flaw}, while reading bytes {offset} to {end}");
             loading.feed(&chunk[..length]).map_err(place)?;
             if let Some(files) = values.filter(|files| files.values.is_disk_behind()) {
@@ -279,7 +282,7 @@ fn load_one(
     Ok(id)
 }
 
-/// Reads until `chunk` is full or the file has ended: a single read may bring fewer bytes than either.
+/// Reads until `chunk` is full or the file ends, because a single read may return fewer bytes.
 fn fill(file: &mut dyn Read, chunk: &mut [u8]) -> io::Result<usize> {
     let mut filled = 0;
     while filled < chunk.len() {
@@ -314,7 +317,7 @@ mod tests {
         Ok(loaded)
     }
 
-    /// A file of which each read brings one byte; the first is interrupted.
+    /// A file that returns one byte per read. The first read is interrupted.
     struct ByBytes<'a> {
         bytes: &'a [u8],
         was_interrupted: bool,
@@ -330,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_is_loaded_however_its_bytes_come() {
+    fn a_snapshot_is_loaded_despite_short_and_interrupted_reads() {
         let options = store::Options { group: GROUP_ONE, key: HashKey::derive(&[7; 16]), bucket_bits: 3 };
         let (mut old, mut new) = (Store::new(options), Store::new(options));
         old.apply(&Entry { term: Term(2), slot: Slot(1), stamp: Stamp(5), ..Entry::default() }, None);
@@ -344,7 +347,7 @@ mod tests {
         assert_eq!(new.digest(), old.digest());
     }
 
-    /// What native clients were replied last is part of the state, and stands before the first bucket.
+    /// The last replies to native clients are part of the state, and are stored before the first bucket.
     #[test]
     fn a_snapshot_with_long_replies_to_native_clients_is_loaded() {
         let scratch = Scratch::new("boot-replies");
@@ -385,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_loads_the_newest_whole_snapshot_and_keeps_the_one_before_where_that_is_wanted() {
+    fn startup_loads_the_newest_intact_snapshot_and_keeps_the_previous_if_asked() {
         let scratch = Scratch::new("boot-previous");
         let mut files = SnapshotFiles::of(scratch.path());
         assert!(files.survey().expect("a directory").is_empty());
@@ -412,7 +415,7 @@ mod tests {
         assert_eq!(slots(true), (30, vec![30], vec![40, 30]), "there is none before it");
         std::fs::write(snapshot_files::path_of(&directory, GROUP_ONE, Slot(20)), &whole).expect("a file");
         assert_eq!(slots(true), (30, vec![30], vec![40, 30]), "nor is one that was written over");
-        // The log may reach down to nothing: only whoever reads it knows.
+        // Having no snapshot is not an error here, because the log may start at the first slot.
         std::fs::remove_file(snapshot_files::path_of(&directory, GROUP_ONE, Slot(30))).expect("it is there");
         assert_eq!(slots(true), (0, vec![], vec![40]));
     }

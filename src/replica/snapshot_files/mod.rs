@@ -1,4 +1,5 @@
-//! Where snapshots lie: names, and what is found at start. Blocking, for start-up.
+//! The names of snapshot files, and listing and cleaning up their directory. All calls block, and are meant
+//! for startup.
 
 pub mod fences;
 pub mod format;
@@ -13,11 +14,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 const SUFFIX: &str = ".qs";
-/// Of files that are being written. What carries it after a crash is worth nothing, unless it was gathered.
+/// The suffix of files that are being written. After a crash they are useless, except for a partly received
+/// certified state.
 pub(crate) const TEMPORARY: &str = ".tmp";
-/// Of a certified state on its way in.
+/// The name part of a certified state that is being received.
 pub(crate) const GATHERED: &str = "gathered";
-/// For [`sweep_all`]: the group was dropped, and none of its files is needed.
+/// For [`sweep_all`]: the group was dropped, so none of its files is needed.
 pub const KEEP_NONE: Slot = Slot(u64::MAX);
 
 /// A snapshot's path.
@@ -25,18 +27,19 @@ pub fn path_of(directory: &Path, group: GroupId, slot: Slot) -> PathBuf {
     directory.join(format!("snapshot-{group}-{slot}{SUFFIX}"))
 }
 
-/// The path of a snapshot that is being made. `what` tells own ones from received ones, which may be of one slot.
+/// The path of a snapshot that is being written. `what` distinguishes a local from a received snapshot, which
+/// may have the same slot.
 pub(crate) fn temporary_path_of(directory: &Path, group: GroupId, slot: Slot, what: &str) -> PathBuf {
     directory.join(format!("snapshot-{group}-{slot}{SUFFIX}.{what}{TEMPORARY}"))
 }
 
-/// Where what has come of a certified state lies once another one is wanted, or the node was started anew: that takes from it what is
-/// equal.
+/// The path that keeps a partly received certified state after a restart, or once another state is wanted.
+/// The next transfer reuses its matching ranges.
 pub(crate) fn left_path(directory: &Path, group: GroupId) -> PathBuf {
     extra_path(directory, "left", group)
 }
 
-/// Where the file of a replaced snapshot waits for the next one to be written over it.
+/// The path that keeps the file of a replaced snapshot, so that the next snapshot can overwrite it.
 pub(crate) fn spare_path(directory: &Path, group: GroupId) -> PathBuf {
     extra_path(directory, "spare", group)
 }
@@ -48,10 +51,9 @@ fn extra_path(directory: &Path, what: &str, group: GroupId) -> PathBuf {
     }
 }
 
-/// A snapshot file, by its name.
+/// A snapshot file, identified by its name only.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Found {
-    /// The file's path.
     pub path: PathBuf,
     /// The last slot that the snapshot includes.
     pub slot: Slot,
@@ -59,13 +61,13 @@ pub struct Found {
     pub bytes: u64,
 }
 
-/// The group's snapshots in `directory`, newest first. The older ones are bases of a delta, or were not removed yet;
-/// when the newest does not pass its check, the next one may.
+/// The group's snapshots in `directory`, newest first. The older ones are bases of a delta, or have not been
+/// removed yet. They are fallbacks if the newest fails verification.
 pub fn survey(directory: &Path, group: GroupId) -> io::Result<Vec<Found>> {
     Ok(survey_all(directory)?.remove(&group).unwrap_or_default())
 }
 
-/// The same for all groups, from one listing of the directory.
+/// Like `survey`, for all groups, from one listing of the directory.
 pub fn survey_all(directory: &Path) -> io::Result<BTreeMap<GroupId, Vec<Found>>> {
     let mut all: BTreeMap<GroupId, Vec<Found>> = BTreeMap::new();
     for path in fs::list(directory)? {
@@ -81,13 +83,13 @@ pub fn newest(directory: &Path, group: GroupId) -> io::Result<Option<Found>> {
     Ok(survey(directory, group)?.into_iter().next())
 }
 
-/// Removes what was being written when the node died, and the group's snapshots before `keep` that no delta needs. Returns how many files
-/// went. What had come of a certified state is left for the next one.
+/// Removes unfinished files, and the group's snapshots before `keep` that no delta needs. Returns the number
+/// of files removed. A partly received certified state is kept for the next transfer.
 pub(crate) fn sweep(directory: &Path, group: GroupId, keep: Option<Slot>) -> io::Result<usize> {
     sweep_all(directory, &|its| keep.filter(|_| its == group))
 }
 
-/// The same for all groups, from one listing of the directory. No snapshot manager may be running.
+/// Like `sweep`, for all groups, from one listing of the directory. No snapshot manager may be running.
 pub(crate) fn sweep_all(directory: &Path, keep: &dyn Fn(GroupId) -> Option<Slot>) -> io::Result<usize> {
     let (mut removed, bases) = (0, needed_bases(directory, keep)?);
     for path in fs::list(directory)? {
@@ -96,7 +98,7 @@ pub(crate) fn sweep_all(directory: &Path, keep: &dyn Fn(GroupId) -> Option<Slot>
         if parse_left(name).filter(is_live).is_some() {
             continue;
         }
-        // Where another one is left, this one has nothing yet that was not copied from there.
+        // If a leftover file already exists, this one has nothing yet that was not copied from it.
         let left = parse_gathered(name).filter(is_live).map(|group| left_path(directory, group));
         if let Some(left) = left.filter(|left| !fs::exists(left)) {
             fs::rename(&path, &left)?;
@@ -128,7 +130,7 @@ fn needed_bases(directory: &Path, keep: &dyn Fn(GroupId) -> Option<Slot>) -> io:
                     bases.extend(reader.iter().flat_map(Reader::parts).map(|part| part.path.clone()))
                 }
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {}
-                // It may be intact, and need any of them.
+                // The snapshot may be intact, and may need any of the older files.
                 Err(_) => bases.extend(older.iter().map(|file| file.path.clone())),
             }
         }

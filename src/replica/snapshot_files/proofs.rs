@@ -1,4 +1,5 @@
-//! Proof that replicas lie, on disk: one file a replica and kind, so a handful at most, each written once.
+//! Stores proofs of Byzantine behaviour on disk. There is one file per replica and kind of proof, so there
+//! are only a few, and each is written once.
 
 use crate::sync::env;
 use bytes::Bytes;
@@ -21,7 +22,7 @@ pub fn path_of(directory: &Path, accused: NodeId, kind: &str) -> PathBuf {
     directory.join(format!("node-{accused}-{kind}{SUFFIX}"))
 }
 
-/// All that lie in `directory`, by name. Blocking, for start-up and for commands.
+/// All proofs in `directory`, ordered by name. Blocks, so it is meant for startup and commands.
 pub(crate) fn survey(directory: &Path) -> io::Result<Vec<(PathBuf, Bytes)>> {
     let mut found = Vec::new();
     for path in fs::list(directory)? {

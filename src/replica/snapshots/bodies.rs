@@ -1,10 +1,12 @@
-//! Fetches the bodies of damaged log records from peers, and serves them to peers. A suspended replica serves too.
+//! Fetches the bodies of damaged log records from peers, and serves them to peers. A suspended replica serves
+//! them too.
 //!
-//! A body is named only by its digest. So it may come from another slot or era, or from a record that its log no longer needs.
+//! A body is identified only by its digest, so it may come from another slot or era, or from a record that
+//! its log no longer needs.
 //!
 //! ```text
 //!  7 · request u64 · digest 32...             finds bodies; the response has a byte for each, which is 1 if it was found
-//! 10 · request u64 · offset u64 · digest 32   a piece of one that was found
+//! 10 · request u64 · offset u64 · digest 32   a chunk of a body that was found
 //! ```
 
 use super::Core;
@@ -20,7 +22,7 @@ use std::time::{Duration, Instant};
 pub(super) const FIND_REQUEST: u8 = 7;
 pub(super) const BODY_REQUEST: u8 = 10;
 const DIGESTS_MAX: usize = 1024;
-/// The bodies that are fetched at a time.
+/// The number of bodies that are fetched concurrently.
 const WINDOW: usize = 4;
 const SEARCHES_MAX: usize = 16;
 /// A search reads the whole mirror, so a request that is repeated within this time gets the same response.
@@ -37,7 +39,8 @@ pub(super) struct Search {
 pub(super) type Searches = RefCell<VecDeque<Search>>;
 
 impl Core {
-    /// Returns whether it has them all. It begins with the last ones, and stops at those that no peer sends.
+    /// Fetches the missing bodies, and returns whether it got all. It begins with the last ones, and stops
+    /// when no peer has one.
     pub(super) async fn fetch_bodies(
         &self,
         group: GroupId,
@@ -61,7 +64,7 @@ impl Core {
         Ok(true)
     }
 
-    /// Removes from `wanted` what it has put back.
+    /// Fetches bodies from one peer, and removes those that it has restored from `wanted`.
     async fn fetch_from(
         &self,
         group: GroupId,
@@ -90,7 +93,7 @@ impl Core {
         Ok(())
     }
 
-    /// What the peer sends of it, or `None` if a request times out.
+    /// Returns as much of the body as the peer sends, or `None` if a request times out.
     async fn fetch_body(&self, group: GroupId, peer: NodeId, missing: &MissingBody) -> Option<Vec<u8>> {
         let mut body = Vec::new();
         while body.len() < missing.len as usize {

@@ -12,7 +12,7 @@ use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
 
-/// Removes files of one directory. Returns those that stay.
+/// Removes files of one directory. Returns those that could not be removed.
 fn remove_all(paths: Vec<PathBuf>) -> Vec<Kept> {
     let remove = |path: PathBuf| {
         let removed = fs::remove(&path).and_then(|()| fs::sync_directory(fs::parent(&path)));
@@ -114,7 +114,8 @@ impl Core {
         Ok(())
     }
 
-    /// The store and this manager each release the values of a dropped group in their own time.
+    /// Whether the segments still hold values of these groups. The store and this manager release a dropped
+    /// group's values independently.
     async fn has_values_of(&self, is_wanted: impl Fn(GroupId) -> bool) -> io::Result<bool> {
         let Some(files) = self.segments.as_ref().map(|segments| segments.files.clone()) else {
             return Ok(false);
@@ -124,14 +125,14 @@ impl Core {
         Ok(stored.keys().any(|group| is_wanted(*group)))
     }
 
-    /// Notes when the group has only snapshots that are newer than its purge.
+    /// Marks the group as saved once all its snapshots are newer than its purge.
     async fn review_snapshots(&self, group: &Group, number: u64) -> io::Result<()> {
         let steps = &group.usage.compaction;
         if steps.purged.get() != number || steps.saved.get() == number {
             return Ok(());
         }
         let (_turn, from) = (self.publishing.acquire_permit(1).await?, Slot(steps.clean_from.get()));
-        // A store with stubs decides itself that its next checkpoint is full.
+        // A store that uses stubs decides by itself that its next snapshot is full.
         if let Some(newest) = self.newest(group.id).filter(|it| it.parts.iter().any(|part| part.slot < from))
         {
             newest.baseline.borrow_mut().take_if(|baseline| !baseline.uses_stubs());
@@ -144,7 +145,8 @@ impl Core {
         Ok(())
     }
 
-    /// Removes the shard's files that a newer snapshot has made needless, or whose group has left. Earlier removals may have failed.
+    /// Removes the shard's files that a newer snapshot has superseded, or whose group has left. Earlier
+    /// removals may have failed.
     async fn remove_old_snapshots(&self, directory: &Directory, number: u64) -> io::Result<Vec<Kept>> {
         let (_turn, place) = (self.publishing.acquire_permit(1).await?, self.options.directory.clone());
         let (paths, groups) = (env::unblock(move || fs::list(&place)).await?, directory.latest());

@@ -6,10 +6,10 @@ use quorate_core::base::{GROUP_ONE, GroupId, SortedMap, lock};
 use quorate_runtime::meter::{Metered, Report};
 use std::sync::Mutex;
 
-/// The counters of a snapshot manager. Only the admin thread touches them, so the lock is always free.
+/// The counters of a snapshot manager. Only the admin thread uses them, so the lock is uncontended.
 #[derive(Default)]
 pub struct Counts {
-    /// Those of dropped groups stay, for the totals.
+    /// The counters of dropped groups are kept for the totals.
     groups: Mutex<SortedMap<GroupId, Tally>>,
     shard: Option<(Directory, u8)>,
 }
@@ -35,7 +35,7 @@ pub(super) struct Tally {
     pub diverged: u64,
     pub disputed: u64,
     pub fenced: u64,
-    /// By `Check`.
+    /// Indexed by `Check`.
     pub violations: [u64; 4],
 }
 

@@ -1,8 +1,9 @@
-//! The way out for a node whose disk has filled while the other members went on.
+//! Recovers a node whose disk has filled up while the other members kept going.
 //!
-//! Such a node cannot store the entries that lie between it and a deletion, nor a peer's snapshot beside its own. Once the others hold
-//! less data than it does, it therefore discards the snapshots and values of those replicas, and starts again. They are then suspended
-//! until `restore` has fetched a peer's snapshot. The log stays, and with it all votes.
+//! Such a node can store neither the entries between its position and a deletion, nor a peer's snapshot
+//! beside its own. So once the other members hold less data than it does, it discards the snapshots and
+//! values of the stuck replicas, and restarts. Those replicas are then suspended until `restore` has fetched
+//! a peer's snapshot. The log is kept, including all votes.
 //!
 //! ```text
 //! 11 · request u64          the size of the newest snapshot
@@ -22,7 +23,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 pub(super) const SIZE_REQUEST: u8 = 11;
-/// A replica on a short disk is stuck if nothing has moved for this long.
+/// A replica on a nearly full disk counts as stuck if it has made no progress for this long.
 const PERIOD: Duration = Duration::from_secs(3);
 
 /// Whether to discard replicas, given the bytes of each on this node and on its peers. All of them must fit afterwards, with a reserve.
@@ -95,7 +96,8 @@ impl Core {
         Ok(())
     }
 
-    /// The bytes of the group's snapshot and values. `None` unless a quorum without this node has snapshots that are ahead of it.
+    /// The size of the group's snapshot and values on the peers. `None` unless a quorum without this node has
+    /// snapshots that are ahead of it.
     async fn size_on_peers(&self, group: &Group) -> Option<u64> {
         let (peers, applied) = (self.peers_of(group.id), group.store.applied.get());
         let asked = peers.iter().map(|peer| self.request(group.id, *peer, SIZE_REQUEST, &[]));

@@ -1,8 +1,10 @@
-//! A certified state on its way in by ranges: what the own newest snapshot has is copied, the rest comes from others; each range was
-//! checked before it is written, so the file is not read back. And the other side: ranges of the own snapshots for others.
+//! State transfer by ranges, for a state whose digest a quorum has certified. Ranges that the newest local
+//! snapshot has are copied, and the rest are fetched from peers. Each range is verified before it is written,
+//! so the file is not read back. This module also serves ranges of local snapshots to peers.
 //!
-//! Where another state is wanted before this one is whole, or the node ends, the file is left for the next one to copy from, like the own
-//! snapshot. It goes once that has been done, or when a snapshot is durable, or when the disk has refused something.
+//! If another state is wanted before this one is complete, or the node stops, the partial file is kept so
+//! that the next transfer can copy from it too. It is deleted after that, when a snapshot becomes durable, or
+//! after a disk error.
 
 use super::retention::FetchedChunk;
 use super::source::{CHUNK_BYTES_MAX, Volume};
@@ -17,16 +19,16 @@ use quorate_store::keyspace::transfer::{ChunkOutcome, Gathering, Next, ResponseS
 use quorate_store::snapshot::ranges::Index;
 use std::rc::Rc;
 
-/// A certified state, as far as it has come.
+/// A partly received certified state.
 pub(super) struct Gathered {
     id: SnapshotId,
     pub gathering: Gathering,
-    /// Once there is an outline.
+    /// Set once the manifest has arrived.
     pub writer: Option<Writer>,
 }
 
 impl Core {
-    /// Takes a piece of an answer.
+    /// Processes a chunk of a peer's response.
     pub(super) async fn range(
         self: &Rc<Self>,
         id: SnapshotId,
@@ -76,7 +78,8 @@ impl Core {
         self.tell(Kept::Poisoned { id }).await;
     }
 
-    /// Begins the file, with all that the own newest snapshot has, and what has come before of another state.
+    /// Creates the file, and copies the matching ranges from the newest local snapshot and from an earlier
+    /// partial transfer.
     async fn begin_file(&self, known: &mut Gathered, preamble: &[u8]) -> Result<(), String> {
         let id = known.id;
         let created = Writer::create(&self.options.directory, id, GATHERED, None).await;
@@ -86,8 +89,8 @@ impl Core {
             self.snapshot_sets.borrow_mut().get_mut(&id.group).and_then(|set| set.ask(None, env::now()));
         if let Some(volume) = newest {
             match volume.index(&self.read_pace).await {
-                Ok(index) => self.copy_had(known, &volume, &index).await?,
-                // What the own disk does not give comes from others.
+                Ok(index) => self.copy_matching_ranges(known, &volume, &index).await?,
+                // Ranges that cannot be read locally are fetched from peers.
                 Err(error) => self.disk_error(id.group, "reading the local snapshot", &error),
             }
         }
@@ -95,14 +98,14 @@ impl Core {
         if let Ok((file, bytes)) = open(&left).await {
             let volume = Volume::new(id, bytes, left, file);
             if let Ok(index) = volume.index_of_part(&self.read_pace).await {
-                self.copy_had(known, &volume, &index).await?;
+                self.copy_matching_ranges(known, &volume, &index).await?;
             }
             self.remove_left(id.group).await;
         }
         Ok(())
     }
 
-    pub(super) async fn copy_had(
+    pub(super) async fn copy_matching_ranges(
         &self,
         known: &mut Gathered,
         volume: &Volume,
@@ -128,7 +131,7 @@ impl Core {
         writer.append(bytes, &self.write_pace).await.map_err(|error| error.to_string())
     }
 
-    /// Asks for what is missing, or ends.
+    /// Requests the missing ranges, or finishes the transfer.
     async fn go_on(self: &Rc<Self>, written: Result<(), String>, gathered: &mut Option<Gathered>) {
         let Some(known) = gathered.as_mut() else { return };
         let id = known.id;
@@ -147,7 +150,7 @@ impl Core {
                     self.spawn_install(writer, false).await;
                 }
             }
-            // The disk, most likely. The core asks again when nothing comes for a while.
+            // Most likely a disk error. The core requests the state again after a timeout.
             Some(why) => {
                 self.failed(id, &why);
                 self.give_up(gathered).await;
@@ -155,7 +158,7 @@ impl Core {
         }
     }
 
-    /// Another state is wanted now.
+    /// Keeps the partial file for reuse, because another state is wanted now.
     async fn leave(&self, gathered: &mut Option<Gathered>) {
         let Some(writer) = gathered.take().and_then(|known| known.writer) else { return };
         let group = writer.id.group;
@@ -164,7 +167,7 @@ impl Core {
         }
     }
 
-    /// Gives up with all its space.
+    /// Abandons the transfer and deletes its files.
     pub(super) async fn give_up(&self, gathered: &mut Option<Gathered>) {
         let Some(Gathered { id, writer, .. }) = gathered.take() else { return };
         if let Some(writer) = writer {
@@ -173,19 +176,20 @@ impl Core {
         self.remove_left(id.group).await;
     }
 
-    /// Removes what has come of an earlier state, if there is any.
+    /// Removes the partial file of an earlier transfer, if there is one.
     pub(super) async fn remove_left(&self, group: GroupId) {
         let _ = env::file::remove(left_path(&self.options.directory, group)).await;
     }
 
-    /// Gives up a state that the own snapshots have passed.
+    /// Abandons the transfer if a local snapshot is at least as new.
     pub(super) async fn tend_gathered(&self, gathered: &mut Option<Gathered>) {
         if gathered.as_ref().is_some_and(|known| self.is_obsolete(known.id)) {
             self.give_up(gathered).await;
         }
     }
 
-    /// A piece of an answer for another replica. No piece when the snapshot is gone, cannot be read or has no such range.
+    /// Reads a chunk of the response to another replica. Returns `None` if the snapshot is gone, is
+    /// unreadable or has no such range.
     pub(super) async fn fetch_range(
         &self,
         group: GroupId,
@@ -207,7 +211,7 @@ impl Core {
             }
             Err(error) => {
                 self.disk_error(group, "reading a snapshot", &error);
-                // The core has the next one made; until then others serve.
+                // The core will request the next snapshot. Until then, other replicas serve the state.
                 self.lose(volume.id, &error);
                 None
             }

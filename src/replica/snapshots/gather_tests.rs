@@ -1,4 +1,4 @@
-//! A state that comes by ranges, from one keeper with real files to another.
+//! Tests of state transfer by ranges between two snapshot managers with real files.
 
 use super::tests::{OPTIONS, Plane, plane};
 use super::*;
@@ -11,7 +11,7 @@ use quorate_resp::{Op, batch};
 use quorate_runtime::io::scratch::Scratch;
 use quorate_store::Store;
 
-/// A store in which some keys are written in turn.
+/// Writes `value` to these keys, one after another.
 fn put(store: &mut Store, keys: impl Iterator<Item = usize>, value: u8) {
     let origin = Origin { node: NodeId(1), lane: 0, boot: 1 };
     for key in keys {
@@ -26,7 +26,7 @@ fn put(store: &mut Store, keys: impl Iterator<Item = usize>, value: u8) {
     }
 }
 
-/// Lets a keeper have a snapshot of this store.
+/// Sends a snapshot of this store to a snapshot manager.
 fn keep(plane: &mut Plane, store: &mut Store) -> SnapshotId {
     let id = store.begin_snapshot();
     assert!(store.snapshot_step(usize::MAX));
@@ -40,7 +40,8 @@ fn keep(plane: &mut Plane, store: &mut Store) -> SnapshotId {
     id
 }
 
-/// What a core would do: asks `source` for what `taker` wants, until that has something else to say. `corrupt` may change an answer.
+/// Acts as the core: fetches from `source` the ranges that `taker` wants, until `taker` reports something
+/// else. `corrupt` may change a response.
 fn transfer(
     (source, taker): (&mut Plane, &mut Plane),
     (id, digest): (SnapshotId, Digest),
@@ -67,7 +68,7 @@ fn transfer(
     }
 }
 
-/// Lets `taker` have the outline of `source`'s state and, of the ranges that it wants, the first bytes.
+/// Gives `taker` the manifest of `source`'s state, and the first `first` bytes of the ranges that it wants.
 fn begin((source, taker): (&mut Plane, &mut Plane), (id, digest): (SnapshotId, Digest), first: usize) {
     let mut ranges = Body::EMPTY;
     for bytes in [1 << 20, first] {
@@ -83,14 +84,14 @@ fn begin((source, taker): (&mut Plane, &mut Plane), (id, digest): (SnapshotId, D
             ranges = wanted;
         }
     }
-    // What it is asked now it answers after it has taken all that.
+    // The manager answers this request only after it has processed all of the above.
     let (job, group, slot) = (JobId(5), GROUP_ONE, id.slot);
     taker.replica(Keep::FetchRange { job, group, slot, ranges, offset: 0, bytes: 1 });
     assert_eq!(taker.kept(), Kept::Fetched { job, group, chunk: None });
 }
 
 #[test]
-fn what_has_come_of_a_state_counts_for_the_next_one_and_after_a_restart() {
+fn a_partial_transfer_is_reused_for_the_next_state_and_after_a_restart() {
     let scratch = [Scratch::new("gather-moving"), Scratch::new("gather-left")];
     let (mut source, mut taker) =
         (plane(scratch[0].path(), Vec::new()), plane(scratch[1].path(), Vec::new()));
@@ -105,7 +106,7 @@ fn what_has_come_of_a_state_counts_for_the_next_one_and_after_a_restart() {
     let state = next(&mut source, 0..1, 2);
     begin((&mut source, &mut taker), state, 300_000);
     taker.stop();
-    // It lost the bytes that had not been written, and the disk changes one.
+    // The unwritten bytes are lost, and one byte on disk is corrupted.
     snapshot_files::sweep(scratch[1].path(), GROUP_ONE, None).unwrap();
     let left = snapshot_files::left_path(scratch[1].path(), GROUP_ONE);
     let mut bytes = std::fs::read(&left).unwrap();
@@ -163,7 +164,7 @@ fn poisoned_state_transfer_by_ranges_goes_on_with_another_source_where_it_stood(
 }
 
 #[test]
-fn ranges_of_a_snapshot_that_is_not_there_or_has_none_such_are_not_made_up() {
+fn a_missing_snapshot_or_range_gets_an_empty_response() {
     let scratch = Scratch::new("gather-none");
     let mut plane = plane(scratch.path(), Vec::new());
     let mut store = Store::new(OPTIONS);

@@ -19,11 +19,12 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The requests that are processed at one time. Each opens at most three files.
+/// The most requests that are processed concurrently. Each opens at most three files.
 const RUNNING_MAX: u64 = 8;
-/// The requests that wait per group. Further chunks are dropped and requested again, and further fetches find nothing.
+/// The most waiting requests per group. Further chunks are dropped and requested again, and further fetches
+/// get an empty result.
 pub(super) const QUEUED_MAX: usize = 256;
-/// The bytes of chunks that wait, per group and in total.
+/// The most bytes of waiting chunks per group. `TOTAL_BYTES_MAX` is the limit over all groups.
 const GROUP_BYTES_MAX: usize = 32 << 20;
 const TOTAL_BYTES_MAX: usize = 256 << 20;
 /// With more inboxes than this, a transfer closes its file between chunks. Stalled transfers therefore hold nothing that others need.
@@ -96,7 +97,7 @@ impl Inboxes {
     fn claim(&self, group: GroupId) -> Option<Box<Transfers>> {
         self.groups.borrow_mut().get_mut(&group)?.transfers.take()
     }
-    /// Gives them back. The queue is empty.
+    /// Returns the transfers that `claim` took. The group's queue must be empty.
     fn release(&self, group: GroupId, transfers: Box<Transfers>) {
         let mut groups = self.groups.borrow_mut();
         if transfers.staged.is_none() && transfers.gathered.is_none() {
@@ -108,7 +109,7 @@ impl Inboxes {
 }
 
 impl Core {
-    /// Processes the replica's ring, for ever.
+    /// Processes the replica's ring forever.
     pub(super) async fn serve_replica(self: Rc<Self>, mut ring: Consumer<Keep>, bell: Bell) {
         let (mut selection, mut tended) = (Selection::default(), env::now());
         loop {
@@ -138,14 +139,14 @@ impl Core {
                 Keep::Fetch { job, .. } | Keep::FetchRange { job, .. } => {
                     return self.tell(Kept::Fetched { job, group, chunk: None }).await;
                 }
-                // A group has one drop, and one proof per member and kind.
+                // Never dropped. A group has only one drop request, and one proof per member and kind.
                 _ => {}
             }
         }
         self.inboxes.push(group, request);
         let Some(transfers) = self.inboxes.claim(group) else { return };
-        let task = self.clone().work_off(group, transfers);
-        // An only group has nobody to delay, so the ring is its queue.
+        let task = self.clone().process_requests(group, transfers);
+        // A single group cannot delay another, so the ring serves as its queue.
         if self.directory.as_ref().is_none_or(|directory| directory.latest().all.len() == 1) {
             task.await;
         } else {
@@ -153,7 +154,7 @@ impl Core {
         }
     }
 
-    async fn work_off(self: Rc<Self>, group: GroupId, mut transfers: Box<Transfers>) {
+    async fn process_requests(self: Rc<Self>, group: GroupId, mut transfers: Box<Transfers>) {
         while self.inboxes.has_requests(group) {
             let _turn = self.inboxes.running.acquire_permit(1).await;
             let Some(request) = self.inboxes.pop(group) else { break };

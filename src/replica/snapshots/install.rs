@@ -1,7 +1,8 @@
-//! A leader's snapshot on its way in: staged piece by piece, checked from the disk, named, then brought to the store.
+//! Receives a leader's snapshot: stages it chunk by chunk, verifies it from disk, gives it its final name,
+//! and loads it into the store.
 //!
-//! The replica acknowledges a piece when it hands it over, so a piece that does not come to the disk is asked for again
-//! (`Kept::Rewound`), and so is a whole snapshot that fails its check.
+//! The replica acknowledges a chunk when it hands it over, so a chunk that does not reach the disk is
+//! requested again (`Kept::Rewound`). So is a whole snapshot that fails verification.
 
 use super::source::Volume;
 use super::writer::Writer;
@@ -17,22 +18,25 @@ use std::io;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// What is read, checked and handed to the store at a time.
+/// The size of the chunks that are read, verified and passed to the store.
 pub(super) const CHUNK_BYTES: usize = 256 * 1024;
-/// Chunks on their way to the store, whatever its ring holds: they are memory.
+/// The most chunks in flight to the store, regardless of its ring's capacity, to bound memory.
 const CHUNKS_AHEAD_MAX: usize = 8;
-/// Pieces that follow a lost one come in a flood; they are answered once in this time.
+/// Many chunks arrive after a lost one, so the resend request is repeated at most once in this time.
 const ASK_PAUSE: Duration = Duration::from_millis(200);
-/// A snapshot that gets no further for so long is asked for again: its last pieces may have been the lost ones.
+/// A transfer that makes no progress for this long is requested again, because its last chunks may have been
+/// lost.
 const STALL: Duration = Duration::from_secs(1);
-/// And one that gets no further for so long is given up with its space; its leader is gone.
+/// A transfer that makes no progress for this long is abandoned and its file deleted, because its leader is
+/// gone.
 const GIVE_UP: Duration = Duration::from_secs(120);
-/// The complete snapshots of one group that wait for their check, or are being checked and loaded.
+/// The most complete snapshots of one group that are waiting for verification, or are being verified and
+/// loaded.
 const INSTALLS_MAX: usize = 2;
-/// The groups whose snapshot is checked or loaded at one time. Each has two states in memory meanwhile.
+/// The most groups whose snapshot is verified or loaded at one time. Each has two states in memory meanwhile.
 const INSTALLING_GROUPS_MAX: usize = 4;
 
-/// A group's complete snapshots, and the turn that one of them holds.
+/// A group's complete snapshots, and the semaphore that lets one of them proceed at a time.
 type Pending = (Vec<SnapshotId>, Rc<Semaphore>);
 
 /// The received snapshots that are complete and not yet with the store, and the requests to send one again.
@@ -41,7 +45,7 @@ pub(super) struct Installs {
     turns: Semaphore,
     /// Snapshots that have failed and will be requested again in a moment.
     retrying: RefCell<SortedMap<GroupId, SnapshotId>>,
-    /// What each group requested again last, from which offset and when.
+    /// Each group's last resend request: the snapshot, the offset and the time.
     asked: RefCell<SortedMap<GroupId, (SnapshotId, u64, Instant)>>,
 }
 
@@ -71,7 +75,7 @@ impl Installs {
     fn is_retrying(&self, id: SnapshotId) -> bool {
         self.retrying.borrow().get(&id.group) == Some(&id)
     }
-    /// Returns the turn of the snapshot's group.
+    /// Adds a complete snapshot, and returns its group's semaphore.
     fn add(&self, id: SnapshotId) -> Rc<Semaphore> {
         let mut pending = self.pending.borrow_mut();
         let (ids, turn) = pending.entry(id.group).or_insert_with(|| (Vec::new(), Rc::new(Semaphore::new(1))));
@@ -88,15 +92,16 @@ impl Installs {
     }
 }
 
-/// A leader's snapshot as far as it has come.
+/// A partly received snapshot from a leader.
 pub(super) struct Staged {
     pub writer: Writer,
-    /// When its last piece came.
+    /// When the last chunk arrived.
     moved: Instant,
 }
 
 impl Core {
-    /// Takes a piece. The first starts anew; others must join the previous one.
+    /// Processes a chunk. The first chunk starts a new file, and each later one must continue the previous
+    /// one.
     pub(super) async fn stage_chunk(
         self: &Rc<Self>,
         id: SnapshotId,
@@ -144,7 +149,7 @@ impl Core {
         }
     }
 
-    /// Appends a piece. True when the snapshot is whole.
+    /// Appends a chunk. Returns true if the snapshot is complete.
     async fn append(&self, writer: &mut Writer, total: u64, body: &Body) -> Result<bool, String> {
         let len = writer.len() + body.len() as u64;
         if total < len {
@@ -154,7 +159,7 @@ impl Core {
         Ok(len == total)
     }
 
-    /// Looks after a snapshot whose pieces have ceased to come.
+    /// Requests a stalled transfer again, or eventually abandons it.
     pub(super) async fn tend(&self, staged: &mut Option<Staged>) {
         let Some(found) = staged else { return };
         let (id, next, still) = (found.writer.id, found.writer.len(), env::since(found.moved));
@@ -167,7 +172,7 @@ impl Core {
         }
     }
 
-    /// Asks for what follows `next`, unless that was asked a moment ago.
+    /// Requests the bytes from offset `next` on, unless the same request was just sent.
     pub(super) async fn ask_again(&self, id: SnapshotId, next: u64) {
         let (now, asked) = (env::now(), self.installs.asked.borrow().get(&id.group).copied());
         let is_echo = |(its, from, at): (SnapshotId, u64, Instant)| {
@@ -179,7 +184,8 @@ impl Core {
         }
     }
 
-    /// Asks for the whole snapshot after a pause, in which its pieces are let go by: what has failed would fail at once again.
+    /// Requests the whole snapshot again after a pause, and ignores its chunks meanwhile, because an
+    /// immediate retry would fail again.
     fn retry_later(self: &Rc<Self>, id: SnapshotId) {
         self.installs.retrying.borrow_mut().insert(id.group, id);
         let core = self.clone();
@@ -192,8 +198,9 @@ impl Core {
         });
     }
 
-    /// The leader sends what is durable here already, so the store has not come there: reading it must have failed. The newest is
-    /// brought to the store again. If it still cannot be read it counts no more, so that the leader's takes its place.
+    /// Loads the newest snapshot into the store again. The leader is sending a snapshot that is already
+    /// durable here, so the earlier load must have failed. If the local snapshot is still unreadable, it is
+    /// forgotten, so that the leader's replaces it.
     pub(super) fn load_again(self: &Rc<Self>, sent: SnapshotId) {
         let newest =
             self.snapshot_sets.borrow_mut().get_mut(&sent.group).and_then(|set| set.ask(None, env::now()));
@@ -204,7 +211,7 @@ impl Core {
         });
     }
 
-    pub(super) async fn spawn_install(self: &Rc<Self>, mut writer: Writer, is_to_be_checked: bool) {
+    pub(super) async fn spawn_install(self: &Rc<Self>, mut writer: Writer, needs_check: bool) {
         // Any number of groups may wait for their turn, so they do it with their file closed.
         let must_wait = INSTALLING_GROUPS_MAX <= self.installs.pending.borrow().len();
         if must_wait && let Err(error) = writer.park(&self.write_pace).await {
@@ -212,10 +219,11 @@ impl Core {
             self.retry_later(writer.id);
             return writer.discard().await;
         }
-        self.spawn(writer.id, move |core| async move { core.install(writer, is_to_be_checked).await });
+        self.spawn(writer.id, move |core| async move { core.install(writer, needs_check).await });
     }
 
-    /// Checking and loading take long; pieces for followers are served meanwhile. One at a time per group.
+    /// Runs verification and loading in a separate task, so that chunks for followers are served meanwhile.
+    /// Runs one at a time per group.
     fn spawn<F>(self: &Rc<Self>, id: SnapshotId, work: impl FnOnce(Rc<Core>) -> F + 'static)
     where
         F: Future<Output = Result<(), String>> + 'static,
@@ -227,7 +235,7 @@ impl Core {
             let outcome = Box::pin(work(core.clone())).await;
             drop(turn);
             core.installs.remove(id);
-            // Told last: whoever hears of it finds the keeper ready for the next try.
+            // Reported last, so that the manager is ready for the next attempt by then.
             if let Err(why) = outcome {
                 core.failed(id, &why);
                 core.retry_later(id);
@@ -235,7 +243,7 @@ impl Core {
         });
     }
 
-    /// Runs `work` while no other snapshot of the group is brought to the store.
+    /// Runs `work` while no other snapshot of the group is being loaded into the store.
     pub(super) async fn exclusively<T>(&self, id: SnapshotId, work: impl Future<Output = T>) -> T {
         let group_turn = self.installs.add(id);
         let turn = (group_turn.acquire_permit(1).await, self.installs.turns.acquire_permit(1).await);
@@ -245,7 +253,7 @@ impl Core {
         outcome
     }
 
-    /// Begins to stage a snapshot, in place of whatever was being staged.
+    /// Begins to stage a snapshot, replacing any that was being staged.
     async fn stage(&self, id: SnapshotId, total: u64, staged: &mut Option<Staged>) -> bool {
         if let Some(before) = staged.take() {
             before.writer.discard().await;
@@ -262,10 +270,11 @@ impl Core {
         staged.is_some()
     }
 
-    /// Makes a whole snapshot durable and brings it to the store; unless it has been checked range by range, it is checked as a whole.
-    async fn install(&self, mut writer: Writer, is_to_be_checked: bool) -> Result<(), String> {
+    /// Makes a complete snapshot durable and loads it into the store. Verifies it first, unless it was
+    /// verified range by range.
+    async fn install(&self, mut writer: Writer, needs_check: bool) -> Result<(), String> {
         let outcome = match writer.complete(&self.write_pace).await {
-            Ok(()) if is_to_be_checked => self.check(&mut writer).await,
+            Ok(()) if needs_check => self.check(&mut writer).await,
             Ok(()) => Ok(()),
             Err(error) => Err(error.to_string()),
         };
@@ -274,15 +283,16 @@ impl Core {
             writer.discard().await;
             return outcome;
         }
-        // None when an own one has become durable meanwhile: then the store is there already.
+        // `None` if a local snapshot has become durable meanwhile, in which case the store already has that
+        // state.
         match self.publish(writer).await.map_err(|error| error.to_string())? {
             Some(volume) => self.bring(&volume).await.map_err(|error| error.to_string()),
             None => Ok(()),
         }
     }
 
-    /// Brings a durable snapshot to the store, and tells the replica. When it fails the store keeps its present state, for a load
-    /// counts only with its end.
+    /// Loads a durable snapshot into the store, and notifies the replica. On failure the store keeps its
+    /// current state, because a load takes effect only at its end.
     async fn bring(&self, volume: &Volume) -> std::io::Result<()> {
         let meta = self.load(Load::Begin(volume.id), volume).await?;
         let (id, bytes) = (volume.id, volume.bytes);
@@ -292,7 +302,7 @@ impl Core {
         Ok(())
     }
 
-    /// Reads the file back, from its first byte to its last: what the disk holds is what counts.
+    /// Verifies the snapshot by reading the whole file back, so that what is checked is what is on disk.
     pub async fn check(&self, writer: &mut Writer) -> Result<(), String> {
         let mut check: Box<dyn Check> = self.verify.begin(writer.id);
         let (mut offset, total) = (0, writer.len());
@@ -304,14 +314,14 @@ impl Core {
             offset += want as u64;
         }
         check.finish()?;
-        // Its checksums hold, but only a comparison can tell whether the sender's state was right.
+        // The checksums match, but only a comparison can show whether the sender's state was correct.
         self.record_copy(writer.id.group, writer.id.slot).await.map_err(|error| error.to_string())
     }
 
-    /// Streams a snapshot to the store, after the message `begin`. Gives back what the core must know of it.
+    /// Streams a snapshot to the store, after the message `begin`. Returns the metadata that the core needs.
     pub(super) async fn load(&self, begin: Load, volume: &Volume) -> io::Result<SnapshotMeta> {
         self.hand_over(volume.id.group, begin).await;
-        // Only what stands before the buckets is looked at; the store judges the whole.
+        // Only the part before the buckets is parsed here. The store validates the whole snapshot.
         let (mut offset, mut begun, mut meta) = (0, Some(Inspection::of_any()), SnapshotMeta::default());
         while offset < volume.len().await? {
             self.read_pace.spend(CHUNK_BYTES).await;

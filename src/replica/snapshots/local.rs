@@ -1,4 +1,5 @@
-//! Writes the snapshots that this node's store produces. Those of several groups arrive interleaved; the store limits how many.
+//! Writes the snapshots that this node's store produces. Snapshots of several groups arrive interleaved, and
+//! the store limits how many.
 
 use super::Core;
 use super::writer::Writer;
@@ -19,7 +20,8 @@ struct Own {
     is_export: bool,
 }
 
-/// The chunks of a group that has no snapshot here are ignored: its snapshot failed or is obsolete.
+/// The snapshots being written. Chunks of a group without an entry here are ignored, because its snapshot
+/// failed or is obsolete.
 type Writers = SortedMap<GroupId, Own>;
 
 /// How far the store's ring is read ahead in search of newer snapshots.
@@ -56,7 +58,7 @@ impl Backlog {
 }
 
 impl Core {
-    /// Processes the store's ring, for ever.
+    /// Processes the store's ring forever.
     pub(super) async fn serve_store(self: &Rc<Self>, ring: Consumer<Keep>, bell: Bell) {
         let mut writers = Writers::new();
         let mut backlog = Backlog { ring, selection: Selection::default(), ahead: VecDeque::new() };
@@ -66,7 +68,8 @@ impl Core {
             self.delete_idle_exports().await;
             self.tend_comparisons().await;
             match backlog.pop() {
-                // Only recent states stay certified. A slow disk that wrote every one would have none that a lagging replica accepts.
+                // Skip a superseded snapshot. Only recent states stay certified, so a slow disk that wrote
+                // every one would have none that a lagging replica accepts.
                 Some((_, Keep::Begin(id))) if is_certified(id.group) && backlog.supersedes(id) => {
                     discard(id.group, &mut writers).await;
                 }
@@ -81,7 +84,7 @@ impl Core {
                     bell.rung().await;
                 }
             }
-            // A delta writes so little that nothing else may have waited.
+            // A delta writes so little that this task may not have yielded yet.
             env::yield_if_needed().await;
         }
     }
@@ -152,7 +155,7 @@ impl Core {
         }
         match self.publish(writer).await {
             Err(error) => self.own_failed(id, &error),
-            // A leader's newer one has come in the meantime.
+            // A newer snapshot from the leader has arrived in the meantime.
             Ok(None) => {}
             Ok(Some(volume)) => {
                 if 1 < volume.parts.len() {

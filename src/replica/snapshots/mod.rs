@@ -1,18 +1,26 @@
-//! The keeper of snapshots: makes them durable, brings a leader's to the store, serves pieces of the newest to followers. It keeps
-//! proofs that replicas lie as well (`proofs`).
+//! The [`SnapshotManager`]: makes snapshots durable, installs a leader's snapshot in the store, and serves
+//! chunks of the newest snapshot to followers. It also stores proofs of Byzantine behaviour (`proofs`).
 //!
-//! [`SnapshotManager`] lives on the service thread. The store and the replica hand it `hop::Keep` values over rings and ring its bell; it
-//! answers with `hop::Kept` and `hop::Load` over rings and rings the data plane's doorbell. It is slow on purpose (a rate limit)
-//! and never in anybody's way: a full ring makes the store pause its snapshot, not its work.
+//! The manager runs on the admin thread. The store and the replica send it `hop::Keep` values over rings and
+//! wake it. It answers with `hop::Kept` and `hop::Load` over rings and wakes the data plane. It is
+//! deliberately rate-limited and never blocks the data plane: a full ring pauses only the store's snapshot,
+//! not its other work.
 //!
-//! A failed disk operation ends one snapshot and is told as an event. An own snapshot is tried again when the next is due, a leader's
-//! is asked for again. Nothing was promised, because only `Kept` promises.
+//! A failed disk operation aborts one snapshot and is logged as an event. A local snapshot is retried when
+//! the next is due, and a leader's is requested again. This is safe because only `Kept` reports a snapshot as
+//! durable.
 //!
-//! One manager serves all groups of a shard. `local` writes their snapshots, `inbox` gives each group's transfers a fair share, and `retention`
-//! keeps no file open for an idle group. `snapshot_files` compresses snapshots and makes them incremental, `source` reads them back, and
-//! `requests` serves callers that want a snapshot now. `compare` checks the state against other replicas. `values` writes and
-//! collects the segments of long values, and `pull` fetches those that a received checkpoint names. `scrub` looks for damage,
-//! and `restore` and `bodies` repair what a start has found. `discard` frees a disk on which a replica is stuck.
+//! One manager serves all groups of a shard:
+//!
+//! - `local` writes their snapshots, `inbox` gives each group's transfers a fair share, and `retention` keeps
+//!   no file open for an idle group.
+//! - `snapshot_files` compresses snapshots and makes them incremental, and `source` reads them back.
+//! - `requests` serves callers that want a snapshot now.
+//! - `compare` checks the state against other replicas.
+//! - `values` writes and collects the segments of long values, and `pull` fetches the values that a received
+//!   snapshot refers to.
+//! - `scrub` looks for damage, and `restore` and `bodies` repair damage found at startup.
+//! - `discard` frees a disk on which a replica is stuck.
 
 mod bodies;
 mod compaction;
@@ -74,26 +82,28 @@ use std::sync::Arc;
 use std::time::Duration;
 use writer::Writer;
 
-/// How long to wait before a full ring is tried again. Only while there is something to hand over.
+/// How long to wait before retrying a full ring.
 const FULL_PAUSE: Duration = Duration::from_millis(5);
 
-/// A leader's snapshot that has failed is asked for again after this long: a full disk does not empty at once.
+/// A leader's snapshot that has failed is requested again after this long, because a full disk takes time to
+/// clear.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// The most groups that keep a replaced snapshot open for a follower. The followers of further groups restart with the newest.
 const SHIPPING_GROUPS_MAX: usize = 16;
 
-/// Checks that bytes are a whole snapshot. The store knows how; the composition brings the two together.
+/// Verifies that bytes are a complete snapshot. The store implements the check, and the node's setup code
+/// passes it to the manager.
 pub trait Verify: Send + Sync {
-    /// Begins a check of the snapshot that is said to be `id`.
+    /// Begins verifying a snapshot that claims to be `id`.
     fn begin(&self, id: SnapshotId) -> Box<dyn Check>;
-    /// How the stores of the cluster are made.
+    /// The options of the cluster's stores.
     fn options(&self) -> store::Options;
 }
 
-/// A check under way: fed in order, in pieces of any size.
+/// A verification in progress. It is fed in order, in chunks of any size.
 pub trait Check {
-    /// The next bytes. Bounded work a byte.
+    /// Takes the next bytes. The work per byte is bounded.
     fn update(&mut self, bytes: &[u8]) -> Result<(), String>;
     /// Ends the input and returns the result of the check.
     fn finish(self: Box<Self>) -> Result<(), String>;
@@ -104,34 +114,35 @@ pub trait Check {
 pub struct Options {
     /// The directory that holds the snapshots.
     pub directory: PathBuf,
-    /// Where proofs lie that replicas lie.
+    /// The directory that holds proofs of Byzantine behaviour.
     pub evidence: PathBuf,
-    /// Written bytes a second, own and received together; 0 for no limit. More takes the disk from the log.
+    /// The write rate in bytes per second, for local and received snapshots together; 0 for no limit. A
+    /// higher rate takes disk bandwidth from the log.
     pub write_bytes_per_second: u64,
-    /// Read bytes a second, to ship, to check and to load; 0 for no limit.
+    /// The read rate in bytes per second, for sending, verifying and loading; 0 for no limit.
     pub read_bytes_per_second: u64,
-    /// Largest snapshot that is taken from a leader, in bytes.
+    /// The largest snapshot that is accepted from a leader, in bytes.
     pub received_bytes_max: u64,
-    /// Holds the snapshot before the newest too, at the cost of its space: of a PBFT group the newest may not be stable yet, and then
-    /// nobody else may take it.
+    /// Whether to keep the previous snapshot too, at the cost of its space. In a PBFT group the newest may
+    /// not be stable yet, and then no peer may install it.
     pub keep_previous: bool,
 }
 
-/// The ends of the rings.
+/// The manager's ends of the rings.
 pub struct Ports {
-    /// store -> keeper.
+    /// Snapshots and reports from the store.
     pub from_store: Consumer<Keep>,
-    /// replica -> keeper.
+    /// Requests from the replica.
     pub from_replica: Consumer<Keep>,
-    /// keeper -> replica.
+    /// Results for the replica.
     pub to_replica: Producer<Kept>,
-    /// keeper -> store.
+    /// Snapshots and commands for the store.
     pub to_store: Producer<Load>,
-    /// Wakes the core that the replica and the store run on; several, when they run on several.
+    /// Wakes each CPU core that the replica or the store runs on.
     pub data_plane: Vec<Arc<dyn Doorbell>>,
 }
 
-/// The keeper, ready to be moved to the service thread.
+/// The snapshot manager, ready to be moved to the admin thread.
 pub struct SnapshotManager {
     options: Options,
     ports: Ports,
@@ -149,8 +160,9 @@ pub struct SnapshotManager {
 }
 
 impl SnapshotManager {
-    /// A keeper that `bell` wakes. `newest` are the snapshots that the node has started from, of a group the newest and before it, where it
-    /// is kept, the one before; `files::sweep` has been called.
+    /// Creates a manager that `bell` wakes. `newest` are the snapshots that the node has started from: for
+    /// each group the newest, preceded by the previous one if that is kept. The directory must already have
+    /// been swept.
     pub fn new(
         options: Options,
         ports: Ports,
@@ -197,14 +209,14 @@ impl SnapshotManager {
         SnapshotManager { counts, limits, directory: Some(directory), shard, fences, ..self }
     }
 
-    /// Changes how long after a failure a leader's snapshot is asked for again.
+    /// Changes how long after a failure a leader's snapshot is requested again.
     #[cfg(test)]
     pub(crate) fn retry_after(mut self, pause: Duration) -> SnapshotManager {
         self.retry_pause = pause;
         self
     }
 
-    /// What the data plane rings after it has put something into a ring.
+    /// The bell that the data plane rings after pushing to a ring.
     pub fn bell(&self) -> ManagerBell {
         self.bell.clone()
     }
@@ -214,7 +226,7 @@ impl SnapshotManager {
         self.counts.clone()
     }
 
-    /// Works for ever. On the service thread's executor.
+    /// Runs forever on the admin thread's executor.
     pub async fn run(self) {
         let Ports { from_store, from_replica, to_replica, to_store, data_plane } = self.ports;
         let files = self.directory.as_ref().and_then(|directory| directory.storage().values(self.shard));
@@ -263,7 +275,7 @@ impl SnapshotManager {
     }
 }
 
-/// What all tasks of the keeper share.
+/// The state that all tasks of the snapshot manager share.
 struct Core {
     options: Options,
     directory: Option<Directory>,
@@ -278,14 +290,14 @@ struct Core {
     write_pace: Arc<Pace>,
     read_pace: Arc<Pace>,
     snapshot_sets: RefCell<SortedMap<GroupId, SnapshotSet>>,
-    /// The groups whose shelf holds a replaced snapshot.
+    /// The groups whose snapshot set holds a replaced snapshot for a follower.
     shipping: RefCell<SortedSet<GroupId>>,
     scrubs: RefCell<scrub::Queue>,
     inboxes: Inboxes,
     installs: Installs,
     retry_pause: Duration,
     loads_at: Cell<Selection>,
-    /// One permit, held from the look at the shelf to the placing on it.
+    /// One permit, held from checking the snapshot set until adding to it.
     publishing: Semaphore,
     to_replica: RefCell<Producer<Kept>>,
     to_store: RefCell<Producer<Load>>,
@@ -315,7 +327,7 @@ impl Core {
         self.directory.is_some() && self.group(group).is_none_or(|group| !group.is_member)
     }
 
-    /// Stores and reports proof that a replica is faulty. It is reported even if the disk refuses it.
+    /// Stores and reports proof that a replica is faulty. The proof is reported even if it cannot be written.
     async fn proof(&self, group: GroupId, accused: NodeId, kind: &'static str, proof: &Bytes) {
         let path = proofs::path_of(&proofs::directory_of(&self.options.evidence, group), accused, kind);
         if let Err(error) = proofs::write(group, path, proof.clone()).await {
@@ -331,7 +343,8 @@ impl Core {
         self.status.add_proof(group, ProvenFault { node: accused.0, kind: kind.into() }, proof.clone());
     }
 
-    /// Deletes the snapshots of a dropped group. Its evidence stays, because that is about a node. The next start removes what fails here.
+    /// Deletes the snapshots of a dropped group. Its evidence is kept, because that concerns a node. The next
+    /// start removes any file that cannot be deleted here.
     async fn delete(&self, group: GroupId) {
         let (_turn, directory) = (self.publishing.acquire_permit(1).await, &self.options.directory);
         let set = self.snapshot_sets.borrow_mut().remove(&group);
@@ -356,8 +369,9 @@ impl Core {
         self.remove_mark(Mark::Copy, group);
     }
 
-    /// Names a complete snapshot and puts it on its shelf, unless it is not newer than what is there. One at a time: an own and a
-    /// received one may become complete together, and only the newer may stay.
+    /// Gives a complete snapshot its final name and adds it to its group's set, unless the set has one that
+    /// is at least as new. Runs one at a time, because a local and a received snapshot may complete together,
+    /// and only the newer may stay.
     async fn publish(&self, writer: Writer) -> io::Result<Option<Rc<Volume>>> {
         if let Err(error) = self.write_values(true).await {
             writer.discard().await;
@@ -391,10 +405,11 @@ impl Core {
         Ok(Some(volume))
     }
 
-    /// A piece for a follower. No piece when the snapshot is gone or cannot be read: the leader then begins with the newest. When that is
-    /// the one that cannot be read, the store is asked for another, for the next may not be due for long.
+    /// Reads a chunk for a follower. Returns `None` if the snapshot is gone or unreadable, and the leader
+    /// then restarts with the newest. If the newest is unreadable, the store is asked for another, because
+    /// the next may not be due for a long time.
     async fn fetch(&self, group: GroupId, slot: Option<Slot>, offset: u64, bytes: usize) -> FetchedChunk {
-        // A follower would take the divergence over, and the two could outvote a sound replica.
+        // A follower would inherit the divergence, and the two could outvote a correct replica.
         if self.is_fenced(group) || (self.has_suspect_snapshots(group) && self.schedules_snapshots(group)) {
             return None;
         }
@@ -415,7 +430,8 @@ impl Core {
         }
     }
 
-    /// A snapshot cannot be read. True when it was the newest. It is kept if the process only lacked memory or descriptors.
+    /// Forgets a snapshot that cannot be read, unless the process only lacked memory or descriptors. Returns
+    /// true if it was the newest.
     fn lose(&self, id: SnapshotId, error: &io::Error) -> bool {
         const TRANSIENT: [i32; 3] = [12 /* ENOMEM */, 23 /* ENFILE */, 24 /* EMFILE */];
         if error.raw_os_error().is_some_and(|number| TRANSIENT.contains(&number)) {
@@ -445,7 +461,7 @@ impl Core {
         id.slot <= self.newest_slot(id.group) || self.is_dropped(id.group)
     }
 
-    /// Puts a durable snapshot on its shelf, and retires the file that it replaces.
+    /// Adds a durable snapshot to its group's set, and retires the file that it replaces.
     async fn place(&self, volume: Volume) -> Rc<Volume> {
         let (id, bytes, volume) = (volume.id, volume.bytes, Rc::new(volume));
         if id.group != GROUP_ONE {
@@ -483,7 +499,7 @@ impl Core {
         for path in files {
             let is_reusable = reusable.as_ref() == Some(&path) && self.compaction().is_none();
             if let Err(error) = writer::retire(&self.options.directory, id.group, path, is_reusable).await {
-                // It goes at the next start.
+                // The file is removed at the next start.
                 self.disk_error(id.group, "removing an older snapshot", &error);
             }
         }
@@ -504,7 +520,8 @@ impl Core {
         }
     }
 
-    /// Tells the replica. Waits while its ring is full: what is told here is few and must not be lost.
+    /// Sends a result to the replica. Waits while the ring is full, because results are few and must not be
+    /// lost.
     async fn tell(&self, kept: Kept) {
         let mut kept = kept;
         loop {

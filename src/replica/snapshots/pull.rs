@@ -1,13 +1,17 @@
-//! Fetches the long values that a received checkpoint names and this node lacks, and serves them to peers.
+//! Fetches the long values that a received snapshot refers to and this node lacks, and serves values to
+//! peers.
 //!
-//! Each value is verified against its digest, so any member may send it. What has arrived stays for the next attempt, also with a newer
-//! checkpoint. So a long transfer ends although its first checkpoint does not last that long.
+//! Each value is verified against its digest, so any member may send it. Fetched values are kept for the next
+//! attempt, even with a newer snapshot. So a long transfer finishes even if its first snapshot is replaced in
+//! the meantime.
 //!
 //! ```text
 //! 5 · request u64 · slot u64 · offset u64 · digest 28...
 //! 6 · request u64 · bytes...
 //! ```
-//! The response has the requested values one after another, from the offset on. It ends with the first that its sender lacks.
+//!
+//! The response has the requested values one after another, from the offset on. It ends before the first
+//! value that its sender lacks.
 
 use super::Core;
 use super::bodies::{BODY_REQUEST, FIND_REQUEST};
@@ -33,7 +37,7 @@ use std::time::Duration;
 
 const REQUEST: u8 = 5;
 const REQUESTS: [u8; 6] = [REQUEST, FIND_REQUEST, BODY_REQUEST, OFFERS_REQUEST, CHUNK_REQUEST, SIZE_REQUEST];
-/// The requests that one transfer has outstanding, and that a shard serves at a time.
+/// The most outstanding requests of one transfer. `SERVED_MAX` is the most that a shard serves at a time.
 const WINDOW: usize = 8;
 const SERVED_MAX: usize = 16;
 const DIGESTS_MAX: usize = 256;
@@ -57,33 +61,33 @@ pub(super) struct Pulls {
     served: Cell<usize>,
 }
 
-/// The transfer of one checkpoint's values.
+/// The transfer of one snapshot's values.
 struct Pull<'a> {
     core: &'a Core,
     values: &'a Values,
     id: SnapshotId,
     peers: Vec<NodeId>,
-    /// The position of the peer that has answered last.
+    /// The index of the peer that answered last.
     source: Cell<usize>,
     /// The peers whose last request has timed out. Those that have left the group never answer.
     silent: RefCell<SortedSet<NodeId>>,
-    /// The values that have a reference for this transfer.
+    /// The values on which this transfer holds a reference.
     held: RefCell<Vec<ValueDigest>>,
     missing: Cell<usize>,
     fetched: Cell<usize>,
-    /// The values take the place of damaged copies, and get no reference.
+    /// Whether the values replace damaged copies, in which case no reference is taken.
     replaces: bool,
 }
 
 impl Core {
-    /// Makes this node have all values that a complete file names.
+    /// Fetches the missing values that a completely received snapshot file refers to.
     pub(super) async fn pull_values(&self, writer: &mut Writer) -> Result<(), String> {
         let Some(values) = self.values() else { return Ok(()) };
         let (mut pull, total) = (Pull::new(self, values, writer.id), writer.len());
         pull.run(total, async |offset, len| writer.read(offset, len).await).await
     }
 
-    /// The same for a snapshot of this node. Returns how many values it has fetched.
+    /// Like `pull_values`, for a local snapshot. Returns how many values it has fetched.
     pub(super) async fn pull_values_of(&self, own: &Volume) -> Result<usize, String> {
         let Some(values) = self.values() else { return Ok(0) };
         let (mut pull, total) =
@@ -113,7 +117,7 @@ impl Core {
         all.iter().filter(|node| *node != directory.config().node.id).collect()
     }
 
-    /// Returns the response, unless it takes too long.
+    /// Sends a request to a peer. Returns the response, or `None` after a timeout.
     pub(super) async fn request(
         &self,
         group: GroupId,
@@ -143,7 +147,7 @@ impl Core {
             .await;
     }
 
-    /// Returns false for a message of another module.
+    /// Handles a request or response of this module. Returns false for a message of another module.
     pub(super) fn take_pull_message(self: &Rc<Self>, group: GroupId, from: NodeId, message: &Bytes) -> bool {
         let mut rest = message.clone();
         match (rest.try_get_u8(), rest.try_get_u64_le()) {
@@ -180,7 +184,7 @@ impl Core {
     async fn read_values(&self, group: GroupId, mut request: Bytes) -> Option<Vec<u8>> {
         let (slot, offset) = (Slot(request.try_get_u64_le().ok()?), request.try_get_u64_le().ok()?);
         let (values, most) = (self.segments.as_ref()?.files.values.clone(), self.chunk_bytes());
-        // That keeps the checkpoint, and so its values.
+        // This marks the snapshot as in use, which retains its values.
         self.snapshot_sets.borrow_mut().get_mut(&group).and_then(|set| set.ask(Some(slot), env::now()));
         self.export(group);
         let read = move || {
@@ -217,7 +221,7 @@ impl<'a> Pull<'a> {
         Pull { core, values, id, peers, source, silent, held, missing, fetched, replaces }
     }
 
-    /// `read` gives a range of the checkpoint's `total` bytes.
+    /// Fetches the values of a snapshot of `total` bytes. `read` returns a range of that snapshot.
     async fn run(
         &mut self,
         total: u64,
@@ -264,7 +268,7 @@ impl<'a> Pull<'a> {
         is_stored
     }
 
-    /// The leader comes first, because its checkpoint is probably the one that was received.
+    /// Lists the peers to ask. The leader comes first, because the received snapshot is probably its own.
     fn find_peers(&mut self, inspection: &Inspection) {
         let Some(group) = self.core.group(self.id.group).filter(|_| self.peers.is_empty()) else { return };
         let members = Members::decode(inspection.snapshot_meta().members.bytes());
@@ -300,7 +304,7 @@ impl<'a> Pull<'a> {
         env::join_all((0..WINDOW).map(work)).await.into_iter().collect()
     }
 
-    /// Skips a value that every peer has denied, apart from the silent ones.
+    /// Fetches the values in order. Skips a value that every responsive peer lacks.
     async fn fetch(&self, mut wanted: &[Wanted]) -> Result<(), String> {
         let (mut partial, mut failures, mut denials) = (Vec::new(), 0, NodeSet::default());
         let mut source = self.source.get();

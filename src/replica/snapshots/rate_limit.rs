@@ -1,4 +1,4 @@
-//! A rate limit on bytes, so that snapshots do not take the disk from the log.
+//! A rate limit on bytes, so that snapshots leave disk bandwidth for the log.
 
 use crate::sync::env;
 use quorate_core::base::lock;
@@ -22,11 +22,11 @@ impl Limits {
     }
 }
 
-/// Lets so many bytes pass a second.
+/// Limits I/O to a number of bytes per second.
 pub(super) struct Pace {
     /// 0 for no limit.
     bytes_per_second: u64,
-    /// When everything spent so far is paid for.
+    /// The time at which the rate has caught up with everything spent so far.
     paid_at: Mutex<Option<Instant>>,
 }
 
@@ -48,7 +48,7 @@ impl Pace {
             return Duration::ZERO;
         }
         let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
-        // A pause earns nothing: after it the rate holds again from the first byte.
+        // Idle time earns no credit: after it, the rate applies from the first byte.
         let mut shared = lock(&self.paid_at);
         let paid_at = shared.map_or(now, |at| at.max(now)) + cost;
         *shared = Some(paid_at);
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_pass_at_the_rate_and_a_pause_earns_nothing() {
+    fn bytes_pass_at_the_rate_and_idle_time_earns_no_credit() {
         let pace = Pace::new(1_000_000);
         let start = Instant::now();
         assert_eq!(pace.wait(20_000, start), Duration::ZERO);

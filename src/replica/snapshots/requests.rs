@@ -20,7 +20,8 @@ const EXPORTS_MAX: usize = 16;
 
 struct Waiter {
     ticket: u64,
-    /// The oldest slot that will do, once the store has reported it. Its published slot can lag behind its replies.
+    /// The oldest acceptable slot, once the store has reported it. The store's published slot cannot be used,
+    /// because it can lag behind its replies.
     slot: Option<Slot>,
     done: Callback,
 }
@@ -55,7 +56,7 @@ impl Core {
         }
     }
 
-    /// The store has reported its position for a request.
+    /// Called when the store has reported its applied slot for a request.
     pub(super) async fn positioned(&self, group: GroupId, ticket: u64, slot: Slot) {
         let is_it = |waiter: &&mut Waiter| waiter.ticket == ticket;
         match self.waiters.groups.borrow_mut().get_mut(&group).and_then(|all| all.iter_mut().find(is_it)) {
@@ -74,7 +75,7 @@ impl Core {
         self.hand_over(group, load).await;
     }
 
-    /// Gives a complete snapshot to those for whom it is new enough.
+    /// Gives a complete snapshot to the waiting callers for which it is new enough.
     pub(super) async fn answer_waiters(&self, volume: &Volume) {
         let (group, is_served) =
             (volume.id.group, |waiter: &Waiter| waiter.slot.is_some_and(|slot| slot <= volume.id.slot));
@@ -111,7 +112,7 @@ impl Core {
         Some(volume.clone())
     }
 
-    /// The next start removes a file that cannot be removed now.
+    /// Deletes the group's export. A file that cannot be removed now is removed at the next start.
     pub(super) async fn delete_export(&self, group: GroupId) {
         let Some((volume, _)) = self.waiters.exports.borrow_mut().remove(&group) else { return };
         if 1 < Rc::strong_count(&volume) {

@@ -1,15 +1,19 @@
-//! Fetches what a suspended replica lacks (`groups::damage`), and serves snapshots to such replicas of other nodes.
+//! Fetches what a suspended replica lacks (`groups::damage`), and serves snapshots to suspended replicas of
+//! other nodes.
 //!
-//! It tries three ways in turn: the values that its own snapshot names, the bodies of its damaged log records, and a peer's snapshot that
-//! covers those. The first two are verified by their digests. A Byzantine-tolerant group takes a snapshot only if more members than may be
-//! faulty state the same digest for it. No record is ever discarded as uncommitted: the others go on, until their state is past it.
+//! It tries three things in order: the values that the replica's own snapshot refers to, the bodies of its
+//! damaged log records, and a peer's snapshot that covers those records. The first two are verified by their
+//! digests. A Byzantine-tolerant group accepts a snapshot only if more than f members report the same digest
+//! for it. No record is ever discarded as uncommitted. Instead, the other members continue until their state
+//! is past it.
 //!
 //! ```text
 //! 8 · request u64 · slot u64                               the snapshots from that slot on
-//! 9 · request u64 · slot u64 · offset u64                  a piece of one
+//! 9 · request u64 · slot u64 · offset u64                  a chunk of one
 //! offer    slot u64 · term u64 · stamp u64 · length u64 · digest 32
 //! ```
-//! The responses are those of `pull`. They are empty if the peer lacks the bytes.
+//!
+//! Responses have the same format as in `pull`. They are empty if the peer lacks the bytes.
 
 use super::Core;
 use super::install::CHUNK_BYTES;
@@ -32,12 +36,12 @@ use std::time::{Duration, Instant};
 pub(super) const OFFERS_REQUEST: u8 = 8;
 pub(super) const CHUNK_REQUEST: u8 = 9;
 const OFFER_BYTES: usize = 64;
-/// What an eventual replica responds instead of offers.
+/// The response of an eventual replica that has a state, instead of offers.
 const HAS_STATE: u8 = 1;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Repaired replicas wait this long for others, so that one restart usually does for all.
+/// Repaired replicas wait this long for others, so that one restart is usually enough for all.
 const RESTART_DELAY: Duration = Duration::from_secs(10);
-/// A replica without progress says so after this many attempts, and ever more rarely from then on.
+/// A repair without progress logs a warning after this many attempts, and at doubling intervals from then on.
 const WARN_AFTER: u32 = 16;
 const ATTEMPTS_BEFORE_LOSS: u32 = 2;
 /// Peers make a group take a snapshot at most this often.
@@ -110,7 +114,8 @@ impl Core {
         let mut bodies = lack.bodies.clone();
         bodies.arrange_by_key(|body| body.slot);
         for attempt in 1u32.. {
-            // Beginning anew can lose writes, so the links get time to come up first.
+            // Restarting an eventual replica empty can lose writes, so give the connections time to come up
+            // first.
             let may_replace = !self.is_eventual(group) || ATTEMPTS_BEFORE_LOSS < attempt;
             let outcome = match self.is_dropped(group) {
                 true => Ok(()),
@@ -155,12 +160,12 @@ impl Core {
         }
         let from = lack.snapshot_from.filter(|_| may_replace).ok_or("no member has sent it")?;
         match self.is_eventual(group) {
-            true => self.begin_anew(group, from).await?,
+            true => self.restart_empty(group, from).await?,
             false => {
                 self.fetch_snapshot(group, bodies.iter().map(|body| body.slot).fold(from, Slot::max)).await?
             }
         }
-        // Deltas that were based on a damaged file would be passed over at every start.
+        // Deltas that were based on a damaged file would be skipped at every start.
         let kept = self.snapshot_sets.borrow().get(&group).map(|set| set.paths()).unwrap_or_default();
         for (_, path) in lack.unusable.iter().filter(|(_, path)| !kept.contains(path)) {
             let _ = env::file::remove(path.clone()).await;
@@ -168,8 +173,9 @@ impl Core {
         Ok(())
     }
 
-    /// No peer has the slots of an eventual replica. So it gets an empty state, and its core copies the data from the others.
-    async fn begin_anew(&self, group: GroupId, slot: Slot) -> Result<(), String> {
+    /// Gives an eventual replica an empty state, from which its core copies the data from the others. Its log
+    /// is its own, so no peer has a snapshot of its slots.
+    async fn restart_empty(&self, group: GroupId, slot: Slot) -> Result<(), String> {
         let (peers, request) = (self.peers_of(group), numbers(&[0]));
         let asked = peers.iter().map(|peer| self.request(group, *peer, OFFERS_REQUEST, &request));
         if !env::join_all(asked).await.iter().flatten().any(|response| response[..] == [HAS_STATE]) {
@@ -255,7 +261,7 @@ impl Core {
         self.pull_values(writer).await
     }
 
-    /// The response to `OFFERS_REQUEST`. Without a snapshot that is new enough, it has the group take one.
+    /// The response to `OFFERS_REQUEST`. If no snapshot is new enough, this makes the group take one.
     pub(super) async fn offers(&self, group: GroupId, mut request: Bytes) -> Option<Vec<u8>> {
         let (from, mut out) = (Slot(request.try_get_u64_le().ok()?), Vec::new());
         if self.is_eventual(group) {
@@ -270,7 +276,8 @@ impl Core {
         let is_trusted = !self.is_fenced(group) && !self.has_suspect_snapshots(group);
         let volumes = self.snapshot_sets.borrow().get(&group).map(|set| set.durable()).unwrap_or_default();
         for volume in volumes.iter().filter(|volume| is_trusted && from <= volume.id.slot) {
-            // The peer may wait for other offers, while this node takes a newer snapshot.
+            // Mark the snapshot as in use, because the peer may wait for other offers while this node takes a
+            // newer one.
             self.snapshot_sets.borrow_mut().get_mut(&group)?.ask(Some(volume.id.slot), env::now());
             let digest = match self.is_byzantine(group) {
                 true => volume.index(&self.read_pace).await.ok().map(|index| index.manifest().digest()),

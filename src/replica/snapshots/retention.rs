@@ -1,5 +1,4 @@
-//! The durable snapshots of one group: the newest, the one before it where that is asked for, and older ones while
-//! somebody still ships them.
+//! [`SnapshotSet`]: the durable snapshots of one group. These are the newest, the previous one if the protocol needs it, and older ones while they are still being sent to a follower.
 
 use super::source::Volume;
 use quorate_core::base::{Body, Slot, SortedSet};
@@ -8,31 +7,34 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// How long an older snapshot stays open after its last piece was asked for.
+/// How long an older snapshot stays open after its last chunk was requested.
 const SHIP_PAUSE_MAX: Duration = Duration::from_secs(30);
-/// Most older snapshots that stay open, each with its space on the disk.
+/// The most older snapshots that stay open. Each keeps its disk space.
 const OLDER_MAX: usize = 2;
 
-/// What is on the shelf of one group.
+/// The snapshots that one group retains.
 #[derive(Default)]
 pub(super) struct SnapshotSet {
     newest: Option<Placed>,
-    /// The one before, where the newest may be of no use to others yet. Its file keeps its name, so that a restart has it too.
+    /// The previous snapshot, kept if peers may not be able to use the newest yet. Its file keeps its name,
+    /// so it survives a restart.
     previous: Option<Placed>,
-    /// Replaced while being shipped. Their files have no name any more; the open descriptor keeps the bytes.
+    /// Snapshots that were replaced while being sent. Their files are unlinked, and the open descriptors keep
+    /// the data.
     older: Vec<Placed>,
-    /// Names of files that cannot be read any more. They stay until another snapshot is durable: a restart may fare better with them.
+    /// The paths of files that can no longer be read. They are kept until another snapshot is durable,
+    /// because a restart may be able to read them.
     lost: Vec<PathBuf>,
 }
 
-/// What a new snapshot leaves behind.
+/// What a new snapshot has replaced.
 #[derive(Default)]
 pub(super) struct Replaced {
-    /// The snapshot that has left the shelf, if it is still being read.
+    /// The snapshot that has left the set, if it is still being read.
     pub(super) in_use: Option<Rc<Volume>>,
-    /// The files that no snapshot on the shelf needs any more.
+    /// The files that no snapshot in the set needs any more.
     pub(super) files: SortedSet<PathBuf>,
-    /// The one of them that is full, sound and not being read.
+    /// The one of `files` that can be reused: a full, intact snapshot that is not being read.
     pub(super) reusable: Option<PathBuf>,
 }
 
@@ -52,7 +54,8 @@ impl SnapshotSet {
         self.newest.as_ref().map_or(Slot::ZERO, |placed| placed.volume.id.slot)
     }
 
-    /// Puts a newer snapshot on the shelf. Returns the files that it replaces. With `may_ship`, followers can finish reading them.
+    /// Adds a newer snapshot to the set. Returns the files that it replaces. With `may_ship`, followers can
+    /// finish reading them.
     pub(super) fn place(
         &mut self,
         volume: Rc<Volume>,
@@ -90,7 +93,8 @@ impl SnapshotSet {
         self.newest.iter().chain(&self.previous).map(|placed| placed.volume.clone()).collect()
     }
 
-    /// A snapshot cannot be read. True when it was the newest: then there is none, and another of the same slot may come.
+    /// Removes a snapshot that cannot be read. Returns true if it was the newest. The set then has no newest,
+    /// and accepts another snapshot of the same slot.
     pub(super) fn lose(&mut self, slot: Slot) -> bool {
         self.older.retain(|placed| placed.volume.id.slot != slot);
         let is_it = |placed: &mut Placed| placed.volume.id.slot == slot;
@@ -101,12 +105,12 @@ impl SnapshotSet {
         newest.is_some()
     }
 
-    /// Has the next snapshot remove a file that has got its name, though not durably.
+    /// Makes the next snapshot remove a file that was renamed to its final name, but not durably.
     pub(super) fn abandon(&mut self, path: PathBuf) {
         self.lost.push(path);
     }
 
-    /// The snapshot of `slot`, or the newest.
+    /// Returns the snapshot of `slot`, or else the newest, and marks it as in use.
     pub(super) fn ask(&mut self, slot: Option<Slot>, now: Instant) -> Option<Rc<Volume>> {
         let mut all = self.newest.iter_mut().chain(&mut self.previous).chain(&mut self.older);
         let placed = all.find(|placed| slot.is_none_or(|slot| placed.volume.id.slot == slot))?;
@@ -119,7 +123,7 @@ impl SnapshotSet {
         self.newest.iter().chain(&self.previous).chain(&self.older).map(|placed| placed.volume.id.slot).min()
     }
 
-    /// The slot of the oldest file that it has open or names.
+    /// The slot of the oldest file that the set has open or refers to.
     pub(super) fn oldest_file(&self) -> Slot {
         let volumes =
             self.newest.iter().chain(&self.previous).chain(&self.older).map(|placed| &placed.volume);
@@ -135,13 +139,13 @@ impl SnapshotSet {
         !self.older.is_empty()
     }
 
-    /// All files that have a name.
+    /// The paths of all files that are not unlinked.
     pub(super) fn paths(&self) -> SortedSet<PathBuf> {
         let parts = self.newest.iter().chain(&self.previous).flat_map(|placed| &placed.volume.parts);
         parts.map(|part| &part.path).chain(&self.lost).cloned().collect()
     }
 
-    /// Closes older snapshots that nobody asks for any more, and those above the limit.
+    /// Closes older snapshots that are no longer requested, and those above the limit.
     pub(super) fn forget_idle(&mut self, now: Instant) {
         self.older.retain(|placed| !placed.is_idle(now));
         if OLDER_MAX < self.older.len() {
@@ -151,5 +155,5 @@ impl SnapshotSet {
     }
 }
 
-/// A piece as the replica wants it.
+/// A chunk for the replica: the snapshot's id, its total length, the chunk's offset and its bytes.
 pub(super) type FetchedChunk = Option<(SnapshotId, u64, u64, Body)>;

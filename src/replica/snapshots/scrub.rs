@@ -1,7 +1,8 @@
-//! Verifies all files of a shard in the background, every `store.scrub_interval`. A chain of snapshots is also verified after each delta,
-//! because writing that does not read the files that it depends on.
+//! Verifies all files of a shard in the background, every `store.scrub_interval`. A chain of snapshots is
+//! also verified after each delta, because writing a delta does not read the files that it depends on.
 //!
-//! It takes no lock on the files, so they can be retired and reused meanwhile. An error counts only for a file that is still needed.
+//! The scrubber does not lock the files, so they can be retired and reused meanwhile. An error counts only
+//! for a file that is still needed.
 
 use super::Core;
 use super::install::CHUNK_BYTES;
@@ -30,7 +31,7 @@ use std::time::Duration;
 /// The rate of one shard. It is low because the log shares the disk.
 const BYTES_PER_SECOND: u64 = 8 << 20;
 const WATCH_PAUSE: Duration = Duration::from_millis(500);
-/// A damaged log waits this long for snapshots.
+/// How long a damaged log waits for snapshots before it stops.
 const SAVE_WITHIN: Duration = Duration::from_secs(10);
 
 /// The group that is being verified, followed by those that wait, each at most once.
@@ -71,12 +72,13 @@ impl Core {
         });
     }
 
-    /// A log stops when its pass finds damage, and the next start repairs it. The states in memory are intact, so they are saved first.
-    /// That needs no peer, and keeps the writes that an eventual replica has not passed on.
+    /// Waits for the log's scrub to find damage. The log then stops, and the next start repairs it. The
+    /// states in memory are intact, so they are saved first. That needs no peer, and keeps the writes that an
+    /// eventual replica has not passed on.
     async fn watch_log(self: Rc<Self>, log: Arc<Health>) {
         let directory = self.directory.as_ref().expect("it scrubs");
         let files = log::directory(&directory.config().node.dir, self.shard.into());
-        // The next start may find nothing that it needs damaged, so this file makes it report the finding.
+        // The next start may not need the damaged part, so this file makes it report the finding anyway.
         let mark = directory.config().node.dir.join(format!("damaged-log-{}", self.shard));
         if env::file::remove(mark.clone()).await.is_ok() {
             self.report_damage("verifying the log", format!("the log in {} was damaged", files.display()));
@@ -99,7 +101,8 @@ impl Core {
         self.wake_data_plane();
     }
 
-    /// Returns the bytes that it has read. The index in memory is intact, so a damaged file is written again.
+    /// Verifies a saved index, and returns the number of bytes read. The index in memory is intact, so a
+    /// damaged file is written again.
     async fn scrub_index(&self, group: GroupId, path: PathBuf, pace: &Pace) -> u64 {
         let own = path.clone();
         // The index may have been dropped.
@@ -122,7 +125,7 @@ impl Core {
                     let what = format!("the saved index {} is damaged: {error}", path.display());
                     self.report_damage("verifying an index", what);
                     self.group(group).inspect(|group| group.usage.has_damaged_index.set(1));
-                    // That also wakes an idle group.
+                    // This also wakes an idle group.
                     self.hand_over(group, Load::Wanted).await;
                     return total;
                 }
@@ -149,7 +152,8 @@ impl Core {
         }
     }
 
-    /// Returns the bytes that it has read. `Values` has the damaged ones repaired.
+    /// Verifies a segment of values, and returns the number of bytes read. `Values` arranges the repair of
+    /// damaged ones.
     async fn scrub_values(&self, segment: u32, pace: &Pace) -> u64 {
         let Some(files) = self.segments.as_ref().map(|segments| segments.files.clone()) else { return 0 };
         let (own, mut total) = (files.clone(), 0);
@@ -194,7 +198,7 @@ impl Core {
         volumes.iter().find(|volume| volume.parts.contains(part)).map(|volume| volume.id)
     }
 
-    /// A file as it was received has no blocks.
+    /// Verifies a plain file, such as a received snapshot, which has no checksummed blocks.
     async fn scrub_plain(&self, id: SnapshotId, part: &Part, pace: &Pace) -> io::Result<()> {
         let (file, mut check) = (File::open(&part.path, Open::Read).await?, self.verify.begin(id));
         let mut outcome = Ok(());

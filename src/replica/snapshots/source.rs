@@ -17,11 +17,12 @@ use std::rc::Rc;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-/// What is read at a time to find out where ranges lie.
+/// The size of each read while indexing a snapshot's ranges.
 const INDEXED_BYTES: usize = 256 << 10;
 /// The maximum size of a snapshot chunk, in bytes.
 pub(super) const CHUNK_BYTES_MAX: usize = 1 << 20;
-/// The packed snapshots that stay open between reads, and for how long. Each has a cache, and a descriptor for each file of its chain.
+/// The most packed snapshots that stay open between reads. Each has a cache, and a descriptor for each file
+/// of its chain.
 const READERS_MAX: usize = 8;
 const READER_IDLE_MAX: Duration = Duration::from_secs(10);
 
@@ -49,14 +50,14 @@ impl Readers {
 /// A snapshot's files. After [`Volume::close`] they are open only while it is being read.
 pub(super) struct Volume {
     pub(super) id: SnapshotId,
-    /// Its length, or for the delta of a checkpoint an upper bound.
+    /// The snapshot's length, or an upper bound for a delta with stubs.
     pub(super) bytes: u64,
-    /// Its own file, then its bases.
+    /// The snapshot's own file, followed by its bases.
     pub(super) parts: Vec<Part>,
     /// Set while the next snapshot can be a delta on this one.
     pub(super) baseline: RefCell<Option<Rc<Baseline>>>,
     form: Form,
-    /// Where its ranges lie, once somebody has asked.
+    /// The positions of its ranges, computed on first use.
     index: RefCell<Option<Rc<Index>>>,
 }
 
@@ -70,7 +71,7 @@ struct Packed {
     reader: RefCell<Weak<Mutex<Reader>>>,
     /// Set by `keep_open`.
     kept: RefCell<Option<SharedReader>>,
-    /// The exact length, once somebody has asked.
+    /// The exact length, computed on first use.
     len: Cell<Option<u64>>,
 }
 
@@ -123,7 +124,7 @@ impl Volume {
         env::unblock(move || parts.iter().all(is_there)).await
     }
 
-    /// Opens its files anew, for a caller on another thread.
+    /// Opens the files again, for a caller on another thread.
     pub(super) async fn reader(&self) -> io::Result<Reader> {
         let path = self.path().clone();
         env::unblock(move || Reader::open(&path)).await
@@ -137,7 +138,7 @@ impl Volume {
         }
     }
 
-    /// Keeps the bytes readable after the files have lost their names.
+    /// Keeps the bytes readable after the files are unlinked.
     pub(super) async fn keep_open(&self) -> io::Result<()> {
         match &self.form {
             Form::Plain(file) => drop(file.replace(Some(self.open_plain(file).await?))),
@@ -195,7 +196,7 @@ impl Volume {
             }
         };
         let reader = self.open_packed(packed).await?;
-        // Whoever has read the trailer is usually done.
+        // A caller that has read the trailer is usually done.
         match offset + (length as u64) < packed.len.get().unwrap_or(self.bytes) {
             true => packed.readers.keep(&reader),
             false => packed.readers.close(&reader),
@@ -209,7 +210,7 @@ impl Volume {
         if bytes.len() == length { Ok(bytes.into()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
     }
 
-    /// Where its ranges lie. Reads the whole file once, at `pace`.
+    /// The positions of the snapshot's ranges. The first call reads the whole file, at `pace`.
     pub(super) async fn index(&self, pace: &Pace) -> io::Result<Rc<Index>> {
         if let Some(index) = &*self.index.borrow() {
             return Ok(index.clone());
@@ -220,7 +221,7 @@ impl Volume {
         Ok(index)
     }
 
-    /// The same of a file that was left unfinished, as far as it is a snapshot's.
+    /// Like `index`, for the valid prefix of an unfinished file.
     pub(super) async fn index_of_part(&self, pace: &Pace) -> io::Result<Index> {
         let (indexing, _) = self.read(pace).await?;
         indexing.finish_part().map_err(bad)
@@ -238,7 +239,8 @@ impl Volume {
         Ok((indexing, read))
     }
 
-    /// Bytes of an answer, and how long the whole is.
+    /// Reads part of the response to a request for `ranges`. Returns the response's total length and the
+    /// bytes.
     pub(super) async fn answer(
         &self,
         pace: &Pace,
@@ -273,13 +275,13 @@ impl Volume {
         Ok(Some((total, body.freeze())))
     }
 
-    /// A range, if there is one.
+    /// Reads a range. The result is empty if the snapshot has no such range.
     pub(super) async fn range(&self, index: &Index, number: u32) -> io::Result<Bytes> {
         let (at, length) = index.place(number).unwrap_or_default();
         self.read_at(at, length as usize).await
     }
 
-    /// At most `bytes` bytes from `offset`; none at and behind the end.
+    /// Reads at most `bytes` bytes from `offset`. The result is empty at or after the end.
     pub(super) async fn read_chunk(&self, offset: u64, bytes: usize) -> io::Result<Bytes> {
         let bytes = bytes.min(CHUNK_BYTES_MAX) as u64;
         let want = self.len().await?.saturating_sub(offset).min(bytes) as usize;

@@ -1,4 +1,5 @@
-//! The keeper with real files, driven over its rings by a thread that plays store and replica.
+//! Tests of the snapshot manager with real files, driven over its rings by a thread that acts as store and
+//! replica.
 
 use super::*;
 use crate::snapshot_files;
@@ -56,14 +57,14 @@ pub(super) fn id(slot: u64) -> SnapshotId {
 }
 
 /// Wakes a thread that is parked in `recv`.
-struct Knock(crossbeam::channel::Sender<()>);
-impl Doorbell for Knock {
+struct Notifier(crossbeam::channel::Sender<()>);
+impl Doorbell for Notifier {
     fn ring(&self) {
         let _ = self.0.try_send(());
     }
 }
 
-/// The data plane's ends, and the service thread.
+/// The data plane's ends of the rings, and the manager's thread.
 pub(super) struct Plane {
     store: Producer<Keep>,
     replica: Producer<Keep>,
@@ -102,7 +103,7 @@ fn plane_with(
     let (to_replica, kept) = ring(2);
     let (to_store, load) = ring(2);
     let (knock, knocks) = crossbeam::channel::bounded(1);
-    let data_plane: Vec<Arc<dyn Doorbell>> = vec![Arc::new(Knock(knock))];
+    let data_plane: Vec<Arc<dyn Doorbell>> = vec![Arc::new(Notifier(knock))];
     let ports = Ports { from_store, from_replica, to_replica, to_store, data_plane };
     let options = Options {
         directory: directory.to_path_buf(),
@@ -175,7 +176,7 @@ impl Plane {
             }
         }
     }
-    /// As `kept`, while whatever is brought to the store is taken.
+    /// Like `kept`, but also consumes whatever is sent to the store.
     pub(super) fn next(&mut self) -> Kept {
         loop {
             while let Some(load) = self.load.pop() {
@@ -187,7 +188,7 @@ impl Plane {
             }
         }
     }
-    /// What was brought meanwhile.
+    /// The snapshot that was sent to the store in the meantime.
     pub(super) fn taken(&mut self) -> Option<(SnapshotId, Vec<u8>)> {
         while let Some(load) = self.load.pop() {
             self.loading.push(load);
@@ -219,7 +220,7 @@ impl Plane {
         self.own(slot, content);
         assert_eq!(self.kept(), Kept::Snapshotted { id: id(slot), bytes: content.len() as u64 });
     }
-    /// Why a snapshot could not be written, once that is told.
+    /// Waits for a snapshot to fail, and returns the reason.
     fn trouble(&self) -> String {
         loop {
             if let Some(why) = self.status.facts().snapshot.error {
@@ -256,7 +257,7 @@ impl Plane {
             }
         }
     }
-    /// Takes a whole state off the ring to the store.
+    /// Takes a whole state from the ring to the store.
     fn loaded(&mut self) -> (SnapshotId, Vec<u8>) {
         let (mut began, mut content) = (None, Vec::new());
         loop {
@@ -270,7 +271,7 @@ impl Plane {
             }
         }
     }
-    /// Waits until the keeper asks for the snapshot of `slot` again, and tells why.
+    /// Waits until the manager requests the snapshot of `slot` again, and returns the reason.
     fn rewound(&mut self, slot: u64, next: u64) -> Option<String> {
         assert_eq!(self.kept(), Kept::Rewound { id: id(slot), next });
         let mut why = None;
@@ -293,7 +294,7 @@ pub(super) fn names(directory: &Path) -> Vec<String> {
 }
 
 #[test]
-fn an_own_snapshot_becomes_a_file_and_can_be_shipped() {
+fn a_local_snapshot_becomes_a_file_and_can_be_shipped() {
     let scratch = Scratch::new("keeper-own");
     let mut plane = plane(scratch.path(), Vec::new());
     assert_eq!(plane.fetch(None, 0, 100), None);
@@ -304,7 +305,7 @@ fn an_own_snapshot_becomes_a_file_and_can_be_shipped() {
     let (_, total, _, body) = plane.fetch(Some(10), 1 << 40, 100).unwrap();
     assert_eq!((total, body.len()), (first.len() as u64, 0));
 
-    // A newer one replaces it; what is being shipped goes on to its end.
+    // A newer snapshot replaces it, but the transfer in progress can finish.
     let begun = plane.fetch(Some(10), 0, 1000).unwrap();
     let second = checksummed(100_000, 2);
     plane.snapshot(20, &second);
@@ -318,7 +319,7 @@ fn an_own_snapshot_becomes_a_file_and_can_be_shipped() {
 }
 
 #[test]
-fn a_snapshot_that_is_begun_anew_or_too_late_leaves_nothing() {
+fn a_restarted_or_obsolete_snapshot_leaves_no_file() {
     let scratch = Scratch::new("keeper-anew");
     let mut plane = plane(scratch.path(), Vec::new());
     plane.store(Keep::Begin(id(5)));
@@ -326,7 +327,7 @@ fn a_snapshot_that_is_begun_anew_or_too_late_leaves_nothing() {
     let content = checksummed(300, 3);
     plane.snapshot(6, &content);
     assert_eq!(names(scratch.path()), ["snapshot-1-6.qs"]);
-    // Older than what is there, and a chunk and an end that belong to nothing.
+    // A snapshot older than the existing one, then a stray chunk and a stray end.
     plane.own(6, &content);
     plane.store(Keep::Chunk(Bytes::from_static(b"stray")));
     plane.store(Keep::End);
@@ -344,7 +345,7 @@ fn a_snapshot_is_written_over_one_that_was_replaced_whether_longer_or_shorter() 
         let (content, path) = (checksummed(bytes, slot), path_of(scratch.path(), GROUP_ONE, Slot(slot)));
         plane.snapshot(slot, &content);
         assert_eq!(fs::read(&path).unwrap(), content);
-        // While a file is open no other gets its number.
+        // While a file is open, no other file gets its inode number.
         opened.push(fs::File::open(&path).unwrap());
     }
     let numbers: Vec<u64> = opened.iter().map(|file| file.metadata().unwrap().ino()).collect();
@@ -383,13 +384,13 @@ fn a_snapshot_that_is_shipped_or_has_another_name_is_not_written_over() {
 }
 
 #[test]
-fn a_leaders_snapshot_is_staged_checked_and_brought_to_the_store() {
+fn a_leaders_snapshot_is_staged_verified_and_loaded() {
     let scratch = Scratch::new("keeper-install");
     let mut plane = plane(scratch.path(), Vec::new());
     let content = checksummed(600_000, 4);
     plane.chunk(30, &content, 0, 50_000);
     plane.chunk(30, &content, 50_000, 50_000);
-    // A new start begins anew; what has come already is let go by.
+    // A first chunk restarts the transfer, and duplicate chunks are ignored.
     plane.chunk(30, &content, 0, 20_000);
     for offset in (20_000..content.len()).step_by(40_000) {
         plane.chunk(30, &content, offset, 40_000);
@@ -402,7 +403,7 @@ fn a_leaders_snapshot_is_staged_checked_and_brought_to_the_store() {
     );
     assert_eq!(names(scratch.path()), ["snapshot-1-30.qs"]);
     assert_eq!(plane.ship(Some(30)), (id(30), content.clone()));
-    // A leader that sends it again had not heard of it: the store gets it once more.
+    // A leader that sends it again has missed the acknowledgement, so the store gets it once more.
     plane.chunk(30, &content, 0, 20_000);
     assert_eq!(plane.loaded(), (id(30), content.clone()));
     assert_eq!(
@@ -413,14 +414,14 @@ fn a_leaders_snapshot_is_staged_checked_and_brought_to_the_store() {
 }
 
 #[test]
-fn pieces_that_were_lost_on_the_way_are_asked_for_again() {
+fn lost_chunks_are_requested_again() {
     let scratch = Scratch::new("keeper-lost");
     let mut plane = plane(scratch.path(), Vec::new());
     let content = checksummed(300_000, 4);
     plane.chunk(30, &content, 50_000, 50_000);
     assert_eq!(plane.rewound(30, 0), None);
     plane.chunk(30, &content, 0, 50_000);
-    // The flood behind a gap is answered once.
+    // All chunks after a gap cause only one resend request.
     (2..6).for_each(|chunk| plane.chunk(30, &content, chunk * 50_000, 50_000));
     assert_eq!(plane.rewound(30, 50_000), None);
     for offset in (50_000..content.len()).step_by(50_000) {
@@ -429,7 +430,7 @@ fn pieces_that_were_lost_on_the_way_are_asked_for_again() {
     assert_eq!(plane.loaded(), (id(30), content.clone()));
     let mut kept = plane.kept();
     while kept == (Kept::Rewound { id: id(30), next: 50_000 }) {
-        // The flood took longer than the pause between two answers.
+        // The chunks took longer than the pause between two resend requests.
         kept = plane.kept();
     }
     assert_eq!(
@@ -437,7 +438,7 @@ fn pieces_that_were_lost_on_the_way_are_asked_for_again() {
         Kept::Installed { id: id(30), bytes: content.len() as u64, meta: SnapshotMeta::default() }
     );
 
-    // When it was the last pieces that were lost, nothing follows that would tell of the gap.
+    // If the last chunks are lost, no later chunk reveals the gap.
     plane.chunk(40, &content, 0, 50_000);
     let asked = loop {
         plane.bell.ring();
@@ -472,7 +473,7 @@ fn a_damaged_snapshot_is_refused_and_a_sound_one_taken_after_it() {
 }
 
 #[test]
-fn more_bytes_than_told_or_allowed_are_refused() {
+fn more_bytes_than_announced_or_allowed_are_refused() {
     let scratch = Scratch::new("keeper-size");
     let mut plane = plane(scratch.path(), Vec::new());
     let body = Body::new(Bytes::from(vec![7; 100]));
@@ -491,7 +492,7 @@ fn a_proof_is_durable_and_shown() {
     let mut plane = plane(scratch.path(), Vec::new());
     let proof = Body::new(Bytes::from_static(b"signed words"));
     plane.replica(Keep::Proof { accused: NodeId(3), kind: "two-proposals", proof: proof.clone() });
-    // An errand behind it has been done when it is answered.
+    // Once a later request is answered, the proof has been stored.
     plane.replica(Keep::Fetch { job: JobId(1), group: GROUP_ONE, slot: None, offset: 0, bytes: 1 });
     assert!(matches!(plane.kept(), Kept::Fetched { .. }));
     let fault = ProvenFault { node: 3, kind: "two-proposals".into() };
@@ -504,7 +505,7 @@ fn a_proof_is_durable_and_shown() {
 }
 
 #[test]
-fn the_snapshot_before_the_newest_is_there_for_who_may_not_take_the_newest() {
+fn the_previous_snapshot_is_kept_for_peers_that_cannot_use_the_newest() {
     let scratch = Scratch::new("keeper-previous");
     let mut plane = plane_that(scratch.path(), Vec::new(), true);
     let contents = [5, 6, 7].map(|seed| checksummed(100_000, seed));
@@ -528,7 +529,7 @@ fn the_snapshot_before_the_newest_is_there_for_who_may_not_take_the_newest() {
 }
 
 #[test]
-fn two_leaders_snapshots_one_after_the_other_are_both_brought() {
+fn two_consecutive_snapshots_from_leaders_are_both_loaded() {
     let scratch = Scratch::new("keeper-two");
     let mut plane = plane(scratch.path(), Vec::new());
     let (first, second) = (checksummed(400_000, 21), checksummed(500_000, 22));
@@ -553,7 +554,7 @@ fn two_leaders_snapshots_one_after_the_other_are_both_brought() {
 fn a_full_disk_costs_one_snapshot_and_not_the_node() {
     let scratch = Scratch::new("keeper-full");
     let mut plane = plane(scratch.path(), Vec::new());
-    // Writing through this name meets a device that is always full.
+    // Writes to this path go to a device that is always full.
     std::os::unix::fs::symlink("/dev/full", scratch.path().join("snapshot-1-8.qs.own.tmp")).unwrap();
     let content = checksummed(900_000, 6);
     plane.own(8, &content);
@@ -574,7 +575,8 @@ fn a_directory_that_is_gone_costs_snapshots_and_not_the_node() {
     let content = checksummed(1000, 7);
     fs::remove_dir(&inner).unwrap();
     plane.own(8, &content);
-    // Two queues: what the store brings could be met after the pieces, when the directory is there again.
+    // There are two queues, so the store's snapshot could otherwise be processed after the chunks, when the
+    // directory exists again.
     assert!(plane.trouble().contains("No such file"));
     plane.chunks(9, &content);
     let why = plane.rewound(9, 0).unwrap();
@@ -608,7 +610,7 @@ fn a_restart_goes_on_with_the_newest() {
     second.stop();
 }
 
-/// Cuts the end off a snapshot's file, which the keeper has open.
+/// Truncates a snapshot's file while the manager has it open.
 fn cut(directory: &Path, slot: u64) {
     let path = path_of(directory, GROUP_ONE, Slot(slot));
     fs::OpenOptions::new().write(true).open(path).unwrap().set_len(100).unwrap();
@@ -623,10 +625,10 @@ fn a_leader_that_cannot_read_its_snapshot_has_its_store_make_another() {
     cut(scratch.path(), 10);
     assert_eq!(plane.fetch(None, 0, 70_000), None);
     assert_eq!(plane.load.pop(), Some(Load::Wanted));
-    // Asked again, it has none, and has said so already.
+    // On a second request there is no snapshot, and the store is not asked again.
     assert_eq!(plane.fetch(None, 0, 70_000), None);
     assert_eq!(plane.load.pop(), None);
-    // Nothing may have been written since: it may be of the same slot.
+    // The new snapshot may have the same slot, if nothing was written since.
     plane.snapshot(10, &content);
     assert_eq!(plane.ship(None), (id(10), content.clone()));
     cut(scratch.path(), 10);
@@ -643,7 +645,8 @@ fn a_follower_that_cannot_read_what_it_has_stored_takes_it_again() {
     let content = checksummed(200_000, 32);
     plane.snapshot(10, &content);
     cut(scratch.path(), 10);
-    // The store has not come there, so the leader sends it; what is on the shelf fails first.
+    // The store has not loaded the snapshot, so the leader sends it again. The stored copy is tried first,
+    // and fails.
     plane.chunk(10, &content, 0, 50_000);
     let why = plane.rewound(10, 0).unwrap();
     assert!(why.contains("the file ends at 100"), "{why}");

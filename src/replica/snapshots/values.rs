@@ -18,14 +18,15 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// The pause after the disk has refused something.
+/// The pause after a disk error.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const REPAIR_PAUSE_MAX: Duration = Duration::from_secs(8);
-/// The references that are dropped while the index is locked once.
+/// The most references that are released per acquisition of the index lock.
 const RELEASED_AT_ONCE: usize = 512;
 /// The bytes of a segment that are collected at a time.
 pub(super) const COLLECTED_BYTES: u32 = 4 << 20;
-/// On a short disk, a segment is collected in so many steps, each of which gives its space back before the next.
+/// On a nearly full disk, a segment is collected in this many steps, each of which frees its space before the
+/// next.
 const SHORT_STEPS: u32 = 32;
 
 pub(super) struct Segments {
@@ -45,7 +46,8 @@ impl Core {
         self.segments.as_ref().map(|segments| &*segments.files.values)
     }
 
-    /// Starts the tasks. Call it once the snapshots that the node has started from are on their shelves.
+    /// Starts the tasks. Must be called after the snapshots that the node has started from are in their
+    /// snapshot sets.
     pub(super) fn tend_values(self: &Rc<Self>) {
         let Some(values) = self.values() else { return };
         let bells = [(); 3].map(|()| Bell::new());
@@ -72,7 +74,8 @@ impl Core {
         });
     }
 
-    /// Replaces the values that reads have found damaged by those of peers. Those that no peer sends are tried again.
+    /// Replaces values that reads have found damaged with copies from peers. Retries those that no peer
+    /// sends.
     async fn repair_values(self: Rc<Self>, bell: Bell) {
         let (Some(values), mut pause) = (self.values(), RETRY_PAUSE) else { return };
         loop {
@@ -104,7 +107,8 @@ impl Core {
         }
     }
 
-    /// The values of a damaged snapshot have no references, although its repair needs them.
+    /// Whether a replica is suspended with a damaged snapshot. That snapshot's values have no references,
+    /// although its repair needs them.
     fn has_suspended(&self) -> bool {
         self.directory.as_ref().is_some_and(|it| {
             let suspended = it.storage().damage.suspended();
@@ -152,7 +156,8 @@ impl Core {
         Ok(())
     }
 
-    /// Leaves no value on disk that nothing needs now, except in the segments that it returns. After an error it is worth trying again.
+    /// Removes all unneeded values from disk, except in the segments that it returns. An error is worth
+    /// retrying.
     pub(super) async fn collect_all(&self) -> io::Result<Vec<(PathBuf, io::Error)>> {
         let Some(Segments { files, .. }) = &self.segments else { return Ok(Vec::new()) };
         let (values, mut failures) = (&files.values, Vec::new());
@@ -194,7 +199,8 @@ impl Core {
         outcome.map(drop)
     }
 
-    /// Returns whether the segment is deleted. If not, all that it still holds is lost and waits for a repair.
+    /// Moves a segment's live values, and returns whether it was deleted. If not, all values that it still
+    /// holds are lost and wait for a repair.
     async fn vacate(&self, files: &ValueFiles, segment: u32) -> io::Result<bool> {
         let own = files.clone();
         let rows = env::unblock_apart(move || own.rows(segment)).await?;
@@ -231,7 +237,7 @@ impl Core {
         env::unblock_apart(remove).await.map(|()| is_vacated)
     }
 
-    /// A start would not find a value whose row is damaged.
+    /// Verifies a segment's index, because a restart would not find a value whose index row is damaged.
     pub(super) async fn scrub_rows(&self, segment: u32) -> io::Result<()> {
         let Some(Segments { files, collecting, .. }) = &self.segments else { return Ok(()) };
         // A suspended replica has not claimed its values, so they look dead.
@@ -242,7 +248,7 @@ impl Core {
         self.repair_index(files, segment).await
     }
 
-    /// Moves the values that a segment's index has lost, which the index in memory still knows.
+    /// Moves the values that a segment's index file has lost but the index in memory still has.
     async fn repair_index(&self, files: &ValueFiles, segment: u32) -> io::Result<()> {
         let (own, mut moved) = (files.clone(), 0);
         let unlisted = env::unblock_apart(move || Ok(own.unlisted(segment))).await?;
@@ -264,14 +270,14 @@ impl Core {
         }
         if moved < unlisted.len() {
             for snapshot in groups.iter().filter_map(|group| self.newest(*group)) {
-                // The scrubber reports a damaged checkpoint.
+                // The scrubber reports a damaged snapshot.
                 let _ = note_lost(&files.values, &snapshot, &unlisted).await;
             }
         }
         Ok(())
     }
 
-    /// Tells the store which checkpoint its next one may be a delta on.
+    /// Tells the store which snapshot its next one may be a delta on.
     pub(super) fn note_base(&self, group: GroupId) {
         let base = self
             .newest(group)
@@ -281,7 +287,7 @@ impl Core {
             .for_each(|values| values.set_base(group, base.as_ref().map(|it| it.id.slot)));
     }
 
-    /// Frees the values that only snapshots needed which are gone now.
+    /// Frees the values that were needed only by snapshots that are now gone.
     pub(super) fn note_retention(&self, group: GroupId) {
         let oldest = self.snapshot_sets.borrow().get(&group).and_then(|set| set.oldest_slot());
         if let Some((values, oldest)) = self.values().zip(oldest) {
@@ -295,10 +301,11 @@ impl Core {
     }
 }
 
-/// Has the values repaired that were lost together with their rows. Peers find a value by its digest, which only a checkpoint still has.
+/// Schedules the repair of values that were lost together with their index rows. Peers find a value by its
+/// digest, which now exists only in a snapshot.
 async fn note_lost(values: &Values, snapshot: &Volume, lost: &[Location]) -> io::Result<()> {
     let (mut inspection, total) = (Inspection::of_any(), snapshot.len().await?);
-    // The first call makes it collect them.
+    // The first call turns on the collection of values.
     inspection.take_values();
     for offset in (0..total).step_by(CHUNK_BYTES) {
         let chunk = snapshot.read_chunk(offset, CHUNK_BYTES.min((total - offset) as usize)).await?;

@@ -1,14 +1,17 @@
-//! A snapshot file in the making: written under a temporary name in large pieces, made durable, then named.
+//! [`Writer`]: writes a snapshot file under a temporary name in large chunks, syncs it, and then renames it.
 //!
-//! Buffered writes, each of which goes to the disk at once and then leaves the page cache: the sync at the end is short, the log's own writes
-//! are not kept waiting behind a flood, and a file that is rarely read takes no memory that the kernel would have to win back under load.
-//! glommio's direct files were left alone: they read block device settings with `unwrap`, and a keeper must never end the node.
+//! Writes are buffered, but each is flushed to disk immediately and then evicted from the page cache. So the
+//! final sync is short, the log's writes do not queue behind a large flush, and a rarely read file takes no
+//! memory that the kernel would have to reclaim under load. glommio's direct files are not used, because they
+//! read block device settings with `unwrap`, and the snapshot manager must never crash the node.
 //!
-//! An own snapshot is written over the file of one that was replaced. Blocks that are freed a file system may discard at once, and the log's
-//! writes wait behind that: 0.3 to 0.4 s where sixteen nodes on one disk removed 29 MB each.
+//! A local snapshot overwrites the file of a replaced one, called the *spare* file. A file system may discard
+//! freed blocks immediately, and the log's writes wait behind that: 0.3 to 0.4 s when sixteen nodes on one
+//! disk removed 29 MB each.
 //!
-//! The replaced file is unlinked instead if a peer requested it in the last 30 s, if a reader holds a lock on it, or if it has a second
-//! hard link. Only a full snapshot takes the spare file, and only a full one becomes it.
+//! The replaced file is unlinked instead if a peer requested it in the last 30 s, if a reader holds a lock on
+//! it, or if it has a second hard link. Only a full snapshot takes the spare file, and only a full one
+//! becomes it.
 
 use super::rate_limit::Pace;
 use super::source::{Readers, Volume, read_exactly};
@@ -25,15 +28,16 @@ use std::path::{Path, PathBuf};
 use std::rc::{Rc, Weak};
 use std::time::Instant;
 
-/// What goes to the kernel in one write.
+/// The size of each write.
 const WRITE_BYTES: usize = 256 * 1024;
-/// Bytes between two syncs. A sync of a growing file holds the log's writes up for about as long as it takes: on the virtual disk that we
-/// measure on, beside a snapshot of 100 MiB/s, the worst of a thousand 4 KiB writes took 16-20 ms with 8 MiB here and 11 ms with 1 MiB.
+/// The bytes between two syncs. A sync of a growing file delays the log's writes for about as long as it
+/// takes. On the virtual disk that we measure on, beside a snapshot of 100 MiB/s, the worst of a thousand 4
+/// KiB writes took 16-20 ms with 8 MiB here and 11 ms with 1 MiB.
 const SYNC_BYTES: u64 = 1 << 20;
 /// A group other than group 1 keeps a spare file only from this size on. Removing a smaller one delays nothing.
 const SPARE_BYTES_MIN: u64 = 1 << 20;
 
-/// A file that is not yet a snapshot.
+/// A snapshot file that is being written.
 pub(super) struct Writer {
     pub(super) id: SnapshotId,
     pub(super) began: Instant,
@@ -43,7 +47,7 @@ pub(super) struct Writer {
     buffer: Vec<u8>,
     /// Bytes handed to the kernel.
     written: u64,
-    /// Of these, how many were there at the last sync.
+    /// The value of `written` at the last sync.
     synced: u64,
     /// `None` for a plain file.
     packing: Option<Box<Packing>>,
@@ -64,12 +68,12 @@ struct Packing {
 }
 
 impl Writer {
-    /// Begins a snapshot of the own store, in the spare file if there is one.
+    /// Begins a snapshot of the local store, in the spare file if there is one.
     pub(super) async fn recycle(directory: &Path, id: SnapshotId) -> io::Result<Writer> {
         Writer::open(directory, id, "own", true, Open::Create).await
     }
 
-    /// Begins a compressed snapshot of the own store, which may become a delta on `base`.
+    /// Begins a compressed snapshot of the local store, which may become a delta on `base`.
     pub(super) async fn pack(
         directory: &Path,
         id: SnapshotId,
@@ -94,7 +98,8 @@ impl Writer {
         Ok(Writer { packing: Some(Box::new(Packing::new(id, None, readers))), ..writer })
     }
 
-    /// Begins an empty file, which the spare one makes room for. `total` bytes are set aside when it is known, so that a full disk shows at once.
+    /// Begins an empty file, reusing the spare file's space. Reserves `total` bytes if that is known, so that
+    /// a full disk is detected immediately.
     pub(super) async fn create(
         directory: &Path,
         id: SnapshotId,
@@ -104,7 +109,7 @@ impl Writer {
         let mut writer = Writer::open(directory, id, what, true, Open::Truncate).await?;
         if let Some(total) = total.filter(|total| 0 < *total)
             && let Err(error) = writer.file().await?.reserve(total).await
-// A file system that cannot reserve space fills as it goes.
+// Other errors are ignored, because some file systems cannot reserve space.
 && error.kind() == io::ErrorKind::StorageFull
         {
             writer.discard().await;
@@ -122,7 +127,7 @@ impl Writer {
     ) -> io::Result<Writer> {
         let path = temporary_path_of(directory, id.group, id.slot, what);
         if takes_spare {
-            // Without a spare file a new one is made.
+            // Without a spare file, a new one is created.
             let _ = env::file::rename(spare_path(directory, id.group), &path).await;
         }
         let opened = File::open(&path, how).await;
@@ -212,7 +217,7 @@ impl Writer {
         self.store(&output, pace).await
     }
 
-    /// Whether it is a delta on another snapshot than `newest`. That base may have been deleted.
+    /// Whether this is a delta on a snapshot other than `newest`. That base may have been deleted.
     pub(super) fn has_lost_base(&self, newest: Option<&Rc<Volume>>) -> bool {
         let base = self.packing.as_ref().and_then(|packing| packing.base.as_ref());
         base.is_some_and(|(base, _)| newest.is_none_or(|newest| !Rc::downgrade(newest).ptr_eq(base)))
@@ -240,7 +245,7 @@ impl Writer {
         let at = self.written;
         let written = self.file().await?.write_at(buffer, at).await?;
         if written != len {
-            // A regular file takes less than it is given when the disk is full.
+            // A short write to a regular file means that the disk is full.
             let text = format!("{written} of {len} bytes were written at {}", self.written);
             return Err(io::Error::new(io::ErrorKind::StorageFull, text));
         }
@@ -253,7 +258,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes and syncs what is left. The file is whole and durable, but not yet named.
+    /// Writes and syncs the rest. The file is then complete and durable, but still has its temporary name.
     pub(super) async fn complete(&mut self, pace: &Pace) -> io::Result<()> {
         self.finish_packing(pace).await?;
         if !self.buffer.is_empty() {
@@ -269,12 +274,12 @@ impl Writer {
         Ok(())
     }
 
-    /// Reads back, for the check before the naming.
+    /// Reads back from the file, to verify it before it is renamed.
     pub(super) async fn read(&mut self, offset: u64, bytes: usize) -> io::Result<Bytes> {
         read_exactly(self.file().await?, offset, bytes).await
     }
 
-    /// Gives the complete file its name, durably, and goes on with it for reading.
+    /// Durably renames the complete file to its final name, and returns it for reading.
     pub(super) async fn publish(mut self, directory: &Path) -> io::Result<Volume> {
         let name = path_of(directory, self.id.group, self.id.slot);
         let named = async {
@@ -290,7 +295,7 @@ impl Writer {
         Ok(self.into_volume().await)
     }
 
-    /// Continues with the complete file for reading, under the name that it has.
+    /// Returns the complete file for reading, under its current name.
     pub(super) async fn into_volume(self) -> Volume {
         assert!(self.buffer.is_empty(), "a file is complete before it is read");
         let Writer { id, file, path, written, packing, .. } = self;
@@ -304,7 +309,7 @@ impl Writer {
         volume
     }
 
-    /// Ends before the file is whole, and leaves it at `path`.
+    /// Stops writing an incomplete file, and moves it to `path`.
     pub(super) async fn leave(mut self, path: &Path, pace: &Pace) -> io::Result<()> {
         let left = match self.complete(pace).await {
             Ok(()) => env::file::rename(&self.path, path).await,
@@ -332,8 +337,8 @@ impl Packing {
     }
 }
 
-/// Takes the name from the file of a replaced snapshot. A reusable one becomes the spare file, unless its bytes are still wanted: by a
-/// `Reader`, or by an operator who has given it another name, or protected it.
+/// Retires the file of a replaced snapshot. A reusable file becomes the spare file, unless a `Reader` has it
+/// open or an operator has hard-linked or write-protected it. Any other file is unlinked.
 pub(super) async fn retire(
     directory: &Path,
     group: GroupId,
@@ -355,7 +360,8 @@ pub(super) async fn retire(
     env::unblock(retire).await
 }
 
-/// What cannot be removed now goes at the next start (`files::sweep`).
+/// Closes and removes a file. One that cannot be removed now is removed at the next start
+/// (`snapshot_files::sweep`).
 async fn discard(file: Option<File>, path: &Path) {
     if let Some(file) = file {
         let _ = file.close().await;

@@ -1,10 +1,10 @@
-//! What adaptation shares with its routes.
+//! The state that adaptation shares with its admin routes.
 
 use serde_json::Value;
 use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 
-/// What the thread and the admin endpoint share.
+/// The state that the adaptation thread and the admin endpoint share.
 #[derive(Default)]
 pub struct Shared {
     /// The next permitted step, for `GET /adapt`.

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 const LEASE: Duration = Duration::from_secs(15);
 /// Where the controller may be Byzantine, a node accepts restrictions only for this long after it has itself seen a reason.
 const REASON_LASTS: Duration = Duration::from_secs(60);
-/// After a longer gap between two looks, a link may have been up in between.
+/// After a longer gap between two checks, a link may have been up in between.
 const GAP_MAX: Duration = Duration::from_secs(5);
 
 /// The body of `POST /healing/observe`.
@@ -30,7 +30,7 @@ pub struct Instruction {
     pub wants_reads: bool,
 }
 
-/// The answer to it. Nodes are named by their positions.
+/// The answer to an `Instruction`. Nodes are identified by their positions.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Observation {
@@ -40,7 +40,7 @@ pub struct Observation {
     pub down_ms: SortedMap<u8, u64>,
     /// The peers against which this node holds proof.
     pub convicted: SortedSet<u8>,
-    /// By the operator.
+    /// Whether the operator has drained the node.
     pub is_drained: bool,
     pub is_diverged: bool,
     pub restrictions: SortedSet<Step>,
@@ -70,20 +70,20 @@ pub struct Inner {
     pub is_drained: bool,
     pub restrictions: SortedSet<Step>,
     renewed: Option<Instant>,
-    /// When this node was last a suspect in its own eyes.
+    /// When this node last suspected itself.
     pub suspected: Option<Instant>,
     /// Since when each peer has been unreachable, by position and id.
     down: SortedMap<(NodeId, u32), Instant>,
     looked: Option<Instant>,
-    /// The id of the node that this one takes for the controller.
+    /// The id of the node that this one considers the controller.
     pub controller: Option<u32>,
-    /// Another node has news for the controller, or this one has.
+    /// Whether this node or another has news for the controller.
     pub has_news: bool,
     pub must_notify: bool,
     pub actions: SortedMap<&'static str, u64>,
     pub escalated: usize,
     pub unusable_spares: usize,
-    /// By the nodes that this one reaches.
+    /// The failure tolerance of each class, counting only the nodes that this one reaches.
     pub tolerances: Vec<Tolerance>,
 }
 
@@ -196,7 +196,8 @@ impl Metered for Local {
     }
 }
 
-/// The reversible steps, in the order in which they are tried until outcomes say otherwise. None takes a vote away.
+/// The reversible steps, in the order in which they are tried until outcomes suggest another. None takes a
+/// vote away.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Step {
@@ -215,7 +216,7 @@ impl Step {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
-    /// The bandit learns from the outcome if `is_scored`. A precaution has none.
+    /// If `is_scored`, the bandit learns from the outcome. A precautionary restriction has no outcome.
     Restrict {
         node: u32,
         step: Step,
@@ -266,7 +267,7 @@ impl Action {
             Action::Rebalance { .. } => None,
         }
     }
-    /// As an imperative.
+    /// Describes the action as an imperative sentence.
     pub fn describe(&self) -> String {
         match self {
             Action::Restrict { node, step, .. } => match step {

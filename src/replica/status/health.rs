@@ -1,4 +1,4 @@
-//! [`Health`]: the one verdict on a cluster. It is the field `health` of `GET /overview`, and `admin::console::health` computes it.
+//! [`Health`]: the overall verdict on a cluster. It is the field `health` of `GET /overview`, and `admin::console::health` computes it.
 
 use crate::groups::backup_plan::{Plan, Stopped};
 use quorate_core::base::{Arrange, GroupId, SortedMap, lock};
@@ -11,7 +11,7 @@ use std::time::Instant;
 
 /// The summary explains this many causes.
 const CAUSES_MAX: usize = 3;
-/// A list in a sentence names this many.
+/// A list in a sentence names at most this many items.
 const NAMED_MAX: usize = 8;
 
 /// What the console, `ctl status`, `ctl top` and the alerts show.
@@ -22,11 +22,11 @@ pub struct Health {
     pub state: State,
     /// The first line.
     pub summary: String,
-    /// All that is wrong, the worst first.
+    /// All findings, the worst first.
     pub findings: Vec<Finding>,
 }
 
-/// How a cluster is.
+/// The overall state of a cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
@@ -81,7 +81,7 @@ pub struct Finding {
     pub class: Option<String>,
     /// Whether the class refuses writes whichever node and user they come from.
     pub is_outage: bool,
-    /// What is wrong, and the cure.
+    /// What is wrong, and how to fix it.
     pub text: String,
 }
 
@@ -108,7 +108,7 @@ impl Health {
         Health { state, summary, findings }
     }
 
-    /// The first line, also where no node has given a verdict.
+    /// The summary, or a fallback text if no node has given a verdict.
     pub fn first_line(&self) -> &str {
         match self.summary.as_str() {
             "" => "Health unknown: no queried node gives a verdict; start the nodes, or finish their upgrade",
@@ -174,14 +174,14 @@ pub struct LastFailure {
     pub bytes: u64,
 }
 
-/// What a node remembers between two looks at itself.
+/// What a node remembers between two self-checks.
 #[derive(Default)]
 pub struct Local(Mutex<Memory>);
 
 #[derive(Default)]
 pub struct Memory {
     pub failures: SortedMap<(GroupId, outcomes::Cause), LastFailure>,
-    /// The quotas at the last look.
+    /// The quotas at the last check.
     pub quotas: SortedMap<GroupId, u64>,
     pub leaderless_since: SortedMap<GroupId, Instant>,
     pub stopped_backup: Option<Stopped>,

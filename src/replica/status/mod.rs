@@ -1,5 +1,5 @@
-//! What the node says of itself: [`Facts`], refreshed by the cores about once a second or on change, and the heartbeats of their
-//! event loops.
+//! The status that a node reports: [`Facts`], which the data-plane threads refresh about once a second or on
+//! change, and the heartbeats of their event loops.
 
 pub(crate) mod adapt;
 pub mod audit;
@@ -49,7 +49,7 @@ pub struct Facts {
     pub node: u8,
     /// The cluster's name or id.
     pub cluster: String,
-    /// The group that the facts below are about.
+    /// The group that the fields below describe.
     pub group: u32,
     /// The protocol that the group runs.
     pub protocol: String,
@@ -59,17 +59,17 @@ pub struct Facts {
     pub epoch: u64,
     /// Raft's term, or the view within its epoch.
     pub term: u64,
-    /// Who leads, as far as this node knows.
+    /// The leader, as far as this node knows.
     pub leader: Option<u8>,
     /// The newest committed slot.
     pub commit: u64,
     /// The newest slot that the store has applied.
     pub applied: u64,
-    /// The newest slot of the own log.
+    /// The newest slot of the local log.
     pub last: u64,
-    /// Elections that this node has stood in since its start.
+    /// The elections in which this node has been a candidate since it started.
     pub elections: u64,
-    /// How far the followers are; filled at the leader.
+    /// The followers' progress. Filled only at the leader.
     pub followers: Vec<FollowerFacts>,
     /// The other members.
     pub peers: Vec<PeerFacts>,
@@ -83,13 +83,13 @@ pub struct Facts {
     pub connections: u64,
     /// What is wrong with the disk, if anything.
     pub disk_error: Option<String>,
-    /// Replicas against which there is proof.
+    /// The replicas that are proven Byzantine.
     pub convicted: Vec<ProvenFault>,
     /// The package's version.
     pub version: String,
     /// The protocol version between nodes.
     pub wire_version: u32,
-    /// This node's incarnation: it rises with every start.
+    /// This node's incarnation, which increases with every start.
     pub boot: u64,
     /// The cluster's feature level as far as this node has applied the log.
     pub feature_level: u64,
@@ -113,7 +113,7 @@ pub struct Facts {
     pub catalog_version: u64,
     /// The numbers of groups.
     pub groups: GroupCounts,
-    /// Who reaches whom, as far as this node knows.
+    /// Which members reach each other, as far as this node knows.
     pub partition: Option<Connectivity>,
 }
 
@@ -187,7 +187,7 @@ pub struct FollowerFacts {
     pub state: String,
 }
 
-/// Another member, as its link stands.
+/// Another member, and the state of the link to it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PeerFacts {
@@ -203,13 +203,13 @@ pub struct PeerFacts {
     pub feature_level_supported: Option<u64>,
 }
 
-/// A replica that lies, and by which kind of proof that is known.
+/// A replica that is proven Byzantine, and the kind of proof.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ProvenFault {
     /// The id of the faulty replica.
     pub node: u8,
-    /// What it did, in a word.
+    /// The kind of fault, in one word.
     pub kind: String,
 }
 
@@ -223,7 +223,7 @@ pub struct LogFacts {
     pub bytes: u64,
     /// The oldest slot it holds.
     pub first: u64,
-    /// Whether it writes past the page cache.
+    /// Whether writes bypass the page cache.
     pub direct: bool,
 }
 
@@ -247,11 +247,11 @@ pub struct MemoryFacts {
     pub resident_bytes: u64,
     /// Logical bytes of the store.
     pub store_bytes: u64,
-    /// Their bound; 0 for none.
+    /// The limit on `store_bytes`; 0 for none.
     pub store_bytes_max: u64,
 }
 
-/// Shared between the cores, which write, and the service plane, which reads.
+/// The status that the data-plane threads write and the admin endpoint reads.
 pub struct Status {
     /// Gets snapshots of this node's groups on request.
     pub snapshots: snapshot_requests::Requests,
@@ -267,9 +267,9 @@ pub struct Status {
     pub threads: threads::ThreadTimes,
     pub model_quality: ModelQuality,
     facts: Mutex<Facts>,
-    /// Of the shards from 1 on.
+    /// The facts of the shards after the first.
     shards: Mutex<Vec<ShardFacts>>,
-    /// The proofs of `Facts::proven_faulty`: one for each replica, kind and group.
+    /// The proofs of `Facts::convicted`: one for each replica, kind and group.
     proofs: Mutex<SortedMap<(ProvenFault, GroupId), Bytes>>,
     cores: Vec<CachePadded<AtomicU64>>,
     watched: Mutex<Vec<Watched>>,
@@ -284,7 +284,8 @@ struct Watched {
 }
 
 impl Status {
-    /// For `cores` core threads. One that has not beaten for `stall_after` counts as stalled; cores beat at least once a second.
+    /// Creates the status for `cores` data-plane threads. A thread counts as stalled after `stall_after`
+    /// without a heartbeat. Threads beat at least once a second.
     pub fn new(cores: usize, stall_after: Duration, facts: Facts) -> Status {
         let started = env::now();
         Status {
@@ -308,10 +309,11 @@ impl Status {
         }
     }
 
-    /// The event loop of `core` turns. One store; each core has its own line.
+    /// Records a heartbeat of the event loop of `core`. It costs one store, and each core has its own cache
+    /// line.
     pub fn beat(&self, core: usize) {
         let beats = &self.cores[core];
-        // Only this core writes the number, so a load and a store lose nothing.
+        // Only this core writes the counter, so a separate load and store lose nothing.
         beats.store(beats.load(Ordering::Relaxed).wrapping_add(1), Ordering::Relaxed);
     }
 
@@ -333,7 +335,7 @@ impl Status {
         }
     }
 
-    /// Like `add_proof`, for any group.
+    /// Records a proof that a replica of `group` is faulty.
     pub fn add_proof(&self, group: GroupId, fault: ProvenFault, proof: Bytes) {
         lock(&self.proofs).insert((fault.clone(), group), proof);
         self.update(|facts| {
@@ -365,8 +367,8 @@ impl Status {
         facts
     }
 
-    /// Looks at the heartbeats, and tells which cores have been still for too long and for how long. The service thread calls it
-    /// once a second, so that a request later judges by what was seen and not by its own first look.
+    /// Returns the cores whose heartbeat has stopped for too long, and for how long. The admin thread calls
+    /// this once a second, so that a later request has an earlier observation to compare with.
     pub fn stalled(&self) -> Vec<(usize, Duration)> {
         self.stalled_at(env::now())
     }
@@ -411,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn a_core_that_beats_no_more_is_told_with_its_time() {
+    fn a_core_without_heartbeats_is_reported_with_its_stall_time() {
         let status = Status::new(2, Duration::from_secs(5), Facts::default());
         let start = status.started;
         assert!(status.stalled_at(start + Duration::from_secs(4)).is_empty());

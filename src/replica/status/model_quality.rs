@@ -1,4 +1,4 @@
-//! The figures of models that applications have reported.
+//! The quality metrics that applications have reported for their models.
 
 use crate::sync::env;
 use quorate_core::base::{SortedMap, lock};

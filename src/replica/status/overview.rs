@@ -25,7 +25,7 @@ pub struct Overview {
     pub groups: Vec<GroupView>,
     /// The number of all groups.
     pub group_count: u64,
-    /// Who reaches whom, as far as the answering node knows.
+    /// Which members reach each other, as far as the answering node knows.
     pub partition: Option<Connectivity>,
 }
 
@@ -33,9 +33,8 @@ pub struct Overview {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MemberView {
-    /// Its id.
     pub id: u32,
-    /// What it says of itself, unless it has not answered recently.
+    /// The member's own report, unless it has not answered recently.
     pub summary: Option<Summary>,
 }
 
@@ -43,7 +42,6 @@ pub struct MemberView {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct GroupView {
-    /// Its id.
     pub id: u32,
     /// The name of its class.
     pub class: String,
@@ -59,7 +57,7 @@ pub struct GroupView {
     pub is_leaderless: bool,
 }
 
-/// What one node says of itself. A Byzantine node can say anything.
+/// One node's report about itself. A Byzantine node can report anything.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Summary {
@@ -101,7 +99,6 @@ pub struct Summary {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StageTotals {
-    /// The stage.
     pub name: String,
     /// The time that batches have spent in it.
     pub latency: Histogram,
@@ -111,7 +108,6 @@ pub struct StageTotals {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClassTotals {
-    /// The class.
     pub name: String,
     /// The commands of clients that were served.
     pub commands: u64,
@@ -127,7 +123,6 @@ pub struct ClassTotals {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReplicaProgress {
-    /// The group.
     pub group: u32,
     /// Its commit index.
     pub commit: u64,

@@ -57,7 +57,7 @@ impl Requests {
     }
 }
 
-/// What wakes the keeper. Rung by the data plane after it has put something into one of the rings.
+/// Wakes the snapshot manager. The data plane rings it after pushing to one of the rings.
 #[derive(Clone, Default)]
 pub struct ManagerBell {
     pub(crate) store: Bell,

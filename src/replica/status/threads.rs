@@ -22,7 +22,7 @@ pub struct ThreadTime {
     pub uptime: f64,
 }
 
-/// The last reading of each thread, and its clock.
+/// The last reading of each thread, and its CPU clock.
 #[derive(Default)]
 pub struct ThreadTimes(Mutex<SortedMap<u32, (ThreadTime, Option<ThreadClock>)>>);
 
@@ -32,7 +32,8 @@ impl ThreadTimes {
         lock(&self.0).insert(time.thread, (time, ThreadClock::current()));
     }
 
-    /// The readings that were taken together with the threads' counters, and so can be divided by those.
+    /// The readings that were taken at the same time as the threads' counters, so that ratios of the two are
+    /// meaningful.
     pub fn published(&self) -> Vec<ThreadTime> {
         lock(&self.0).values().map(|(time, _)| time.clone()).collect()
     }

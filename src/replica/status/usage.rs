@@ -20,7 +20,7 @@ pub struct Usage {
     pub warnings: Vec<String>,
 }
 
-/// What one node says of itself.
+/// One node's report about itself.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeUsage {
@@ -34,7 +34,7 @@ pub struct NodeUsage {
     pub disk_size_bytes: u64,
     /// By class, the commands of its clients that were refused because of a quota or the memory limit.
     pub refused: BTreeMap<String, u64>,
-    /// By class, those that failed for another reason than their own fault. A class without any is left out.
+    /// By class, the commands that failed through no fault of the client. A class without any is left out.
     pub failed: BTreeMap<String, u64>,
     /// Its replica sets, each with its first group. Only the nodes exchange them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -45,7 +45,6 @@ pub struct NodeUsage {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClassUsage {
-    /// The class.
     pub name: String,
     /// Its keys.
     pub keys: u64,

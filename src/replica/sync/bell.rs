@@ -1,4 +1,5 @@
-//! How other threads wake a task of the service thread: a `Bell` for "there is something", a pair of [`once`] for one value.
+//! Lets other threads wake a task on the admin thread: a `Bell` signals that there is work, and [`once`]
+//! passes a single value.
 
 use quorate_core::base::lock;
 use quorate_runtime::io::driver::Doorbell;
@@ -8,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
-/// Wakes one waiting task. A ring before the wait is not lost; several rings are one.
+/// Wakes one waiting task. A ring before the wait is not lost, and several rings count as one.
 #[derive(Clone, Default)]
 pub struct Bell {
     shared: Arc<Shared>,
@@ -21,19 +22,19 @@ struct Shared {
 }
 
 impl Bell {
-    /// A bell that nobody has rung.
     pub fn new() -> Bell {
         Bell::default()
     }
 
-    /// Waits for a ring, and takes it back.
+    /// Waits for a ring, and consumes it.
     pub fn rung(&self) -> Rung<'_> {
         Rung { bell: self, waker: None }
     }
 }
 
 impl Doorbell for Bell {
-    /// One atomic swap when it is rung already; otherwise a lock that the other side holds for a few instructions.
+    /// Costs one atomic swap if the bell is already rung, and otherwise a lock that the other side holds for
+    /// a few instructions.
     fn ring(&self) {
         if self.shared.rung.swap(true, Ordering::SeqCst) {
             return;
@@ -48,11 +49,11 @@ impl Doorbell for Bell {
 /// Waits for a ring.
 pub struct Rung<'b> {
     bell: &'b Bell,
-    /// What this wait has left with the bell.
+    /// The waker that this future has registered with the bell.
     waker: Option<Waker>,
 }
 
-/// A waker that stayed with the bell would keep its task's memory after the executor has ended.
+/// Unregisters the waker, which would otherwise keep its task's memory alive after the executor has ended.
 impl Drop for Rung<'_> {
     fn drop(&mut self) {
         if let Some(own) = &self.waker {
@@ -65,7 +66,7 @@ impl Future for Rung<'_> {
     type Output = ();
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         let shared = &self.bell.shared;
-        // The waker is laid down before the flag is read: a ring between the two finds it and wakes.
+        // The waker is registered before the flag is read, so a ring between the two finds it.
         *lock(&shared.waiting) = Some(context.waker().clone());
         if shared.rung.swap(false, Ordering::SeqCst) {
             lock(&shared.waiting).take();
@@ -79,28 +80,27 @@ impl Future for Rung<'_> {
 struct Slot<T> {
     value: Option<T>,
     waiting: Option<Waker>,
-    /// The giving side is gone.
+    /// Whether the sending side is gone.
     closed: bool,
 }
 
-/// The giving side of [`once`]. Dropped without a value, the taking side gets `None`.
+/// The sending side of [`once`]. If it is dropped without a value, the receiving side gets `None`.
 pub struct Give<T> {
     slot: Arc<Mutex<Slot<T>>>,
 }
 
-/// The taking side of [`once`].
+/// The receiving side of [`once`].
 pub struct Take<T> {
     slot: Arc<Mutex<Slot<T>>>,
 }
 
-/// Hands one value from any thread to a task.
+/// Creates a one-shot channel from any thread to a task.
 pub fn once<T>() -> (Give<T>, Take<T>) {
     let slot = Arc::new(Mutex::new(Slot { value: None, waiting: None, closed: false }));
     (Give { slot: slot.clone() }, Take { slot })
 }
 
 impl<T> Give<T> {
-    /// Gives the value.
     pub fn give(self, value: T) {
         lock(&self.slot).value = Some(value);
     }
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_arrives_and_a_dropped_giver_is_noticed() {
+    fn a_value_arrives_and_a_dropped_sender_is_noticed() {
         let (give, take) = once();
         let giver = std::thread::spawn(move || give.give(7));
         assert_eq!(block_on(take), Some(7));

@@ -1,4 +1,4 @@
-//! Wake-ups between threads, and the environment of control code. Neither is on the hot path.
+//! Wake-ups between threads, and the runtime environment of control code. Neither is on the hot path.
 
 pub mod bell;
 pub mod env;

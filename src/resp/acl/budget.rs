@@ -1,13 +1,15 @@
-//! [`Budget`]: limits the matching of one command's keys with a user's patterns, which would otherwise take the product of both.
+//! [`Budget`]: limits the work of matching one command's keys against a user's ACL patterns, which would otherwise grow with the product of both.
 //!
 //! Replicas use it too, so changing a number needs a new feature level.
 
 use crate::glob::Pattern;
 use std::cell::Cell;
 
-/// The steps that a command may take, beside those that its names allow. One takes about a nanosecond.
+/// The steps that every command may take, in addition to the allowance for its arguments. One step takes
+/// about a nanosecond.
 const STEPS_FREE: u64 = 1 << 25;
-/// A name allows for a comparison with a few hundred ordinary patterns.
+/// The allowance for each key or channel name. It is enough to compare the name with a few hundred ordinary
+/// patterns.
 const NAME_STEPS: u64 = 2048;
 const BYTE_STEPS: u64 = 4;
 
@@ -25,7 +27,7 @@ impl Default for Budget {
 }
 
 impl Budget {
-    /// The error of a command that has run out, without a code.
+    /// The error text, without a code, for a command that has exhausted its budget.
     pub const EXHAUSTED: &str = "matching the command's keys or channels with the user's patterns exceeds the limit of 33554432 steps and \
                                  2048 per name; name or scan fewer at once, or simplify the patterns";
 
@@ -33,11 +35,10 @@ impl Budget {
     pub fn unlimited() -> Budget {
         Budget { taken: Cell::new(0), limit: Cell::new(u64::MAX) }
     }
-    /// The steps so far.
     pub fn taken(&self) -> u64 {
         self.taken.get()
     }
-    /// From then on no pattern matches.
+    /// Whether the limit has been exceeded. From then on no pattern matches.
     pub fn is_exhausted(&self) -> bool {
         self.limit.get() < self.taken.get()
     }
@@ -47,7 +48,7 @@ impl Budget {
             self.limit.set(self.limit.get().saturating_add(NAME_STEPS + BYTE_STEPS * name.len() as u64));
         }
     }
-    /// Returns whether the steps were left.
+    /// Charges `steps`. Returns whether they were within the limit.
     pub(super) fn take(&self, steps: usize) -> bool {
         self.taken.set(self.taken.get() + steps as u64);
         !self.is_exhausted()

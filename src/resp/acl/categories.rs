@@ -3,7 +3,8 @@
 use crate::command::{Command, Flags, Group, Kind, Local, arity_allows};
 use crate::{Op, table};
 
-/// In Redis's order. Three have no commands here, and exist so that rules written for Redis are accepted.
+/// The categories, in Redis's order. Three have no commands here, and exist so that rules written for Redis
+/// are accepted.
 pub const NAMES: [&str; 24] = [
     "keyspace",
     "read",
@@ -31,8 +32,8 @@ pub const NAMES: [&str; 24] = [
     "scripting",
 ];
 
-/// A command, its ordinary subcommands, its administrative ones, and those that only Redis runs. A colon and the arity
-/// follow the name of an ordinary or administrative one that takes arguments.
+/// A command's name, its ordinary subcommands, its administrative ones, and those that only Redis supports.
+/// An ordinary or administrative subcommand that takes arguments is written as `name:arity`.
 type Subcommands = (&'static str, &'static str, &'static str, &'static str);
 
 const CONTAINERS: [Subcommands; 16] = [
@@ -81,7 +82,7 @@ fn container(name: &str) -> Option<&'static Subcommands> {
 #[derive(Clone, Copy)]
 pub struct Subcommand {
     pub name: &'static str,
-    /// Like `Command::arity`. It counts both names.
+    /// Like `Command::arity`. It counts the names of the command and of the subcommand.
     pub arity: i8,
 }
 
@@ -120,7 +121,8 @@ pub fn subcommand(command: &str, name: &[u8]) -> Option<Subcommand> {
     subcommands(command).find(|known| known.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
-/// Whether a rule may name the command, or one of its subcommands. Redis takes any first argument of other commands, but only to allow it.
+/// Whether a rule may name the command, or one of its subcommands. For a command without subcommands, Redis
+/// accepts any first argument, but only in a rule that allows it.
 pub(super) fn is_known(command: &str, first: Option<&str>, allows: bool) -> bool {
     match (container(command), first) {
         (Some(row), Some(first)) => [row.1, row.2, row.3].iter().any(|names| lists(names, first.as_bytes())),

@@ -42,26 +42,29 @@ pub const USER_FIELD: u8 = b'u';
 pub const GROUP_FIELD: u8 = b'g';
 pub const SETTING_FIELD: u8 = b'c';
 
-/// Learns what a store knows about users. Its methods run on the store's thread, and must not block.
+/// Receives a store's notifications about users. Its methods run on the store's thread, and must not block.
 pub trait Listener: Send + Sync {
-    /// Group 1 holds this table. The call precedes the reply to the command that made it.
+    /// Called with the new table of users when group 1, which stores it, has changed it. The call precedes
+    /// the reply to the command that made the change.
     fn changed(&self, table: Table);
-    /// The same for the list of all fields.
+    /// Like `changed`, with the table encoded as the list of all fields.
     fn changed_to(&self, fields: &[u8]) {
         Table::decode(fields).into_iter().for_each(|table| self.changed(table));
     }
-    /// The same for a change of the table of `version`: the fields that have changed, with `None` for a removed one. If it returns
-    /// false, `changed_to` follows.
+    /// Like `changed`, with only the fields that differ from the table of `version`. `None` stands for a
+    /// removed field. If it returns false, `changed_to` is called next.
     fn edited(&self, _version: u64, _fields: &[(&[u8], Option<&[u8]>)]) -> bool {
         false
     }
-    /// A zero-trust group has refused a write of this node or native client, at this time of the log.
+    /// Called when a zero-trust group has refused a write of this node or native client. `time_ms` is the
+    /// log's time.
     fn refused_write(&self, _sender: NodeId, _time_ms: u64) {}
-    /// A rule has stopped a command that a script called, at this time of the log.
+    /// Called when a rule has denied a command that a script called. `time_ms` is the log's time.
     fn denied_in_script(&self, user: &str, reason: &'static str, object: &[u8], time_ms: u64);
 }
 
-/// The ways to log in that depend on a node's settings. The node that submits a change says which it has.
+/// The ways to log in that depend on a node's settings. The node that submits a change of users reports which
+/// of them it has.
 #[derive(Clone, Copy, Default)]
 pub struct Logins {
     pub has_configured_password: bool,
@@ -99,9 +102,11 @@ pub fn recovery_batch(password: &[u8]) -> Vec<u8> {
 #[derive(Debug)]
 pub struct Account {
     pub user: User,
-    /// Tells it from an earlier user of the same name. It may have the bit [`HAS_IDENTITY`].
+    /// The version of the table at which the user was created, which distinguishes it from an earlier user of
+    /// the same name. It may have the bit [`HAS_IDENTITY`].
     pub created: u64,
-    /// What its queued writes, receipts and `ONCE` records are stored under: name · 0xff · created u64, or only the name.
+    /// The key under which the user's queued writes, receipts and `ONCE` records are stored: name · 0xff ·
+    /// created u64, or only the name.
     pub identity: Vec<u8>,
     /// The argument of `SCOPE`.
     pub scope: Vec<u8>,
@@ -109,9 +114,10 @@ pub struct Account {
     pub is_restricted: bool,
 }
 
-/// Set in [`Account::created`] from feature level 6 on. An older user stays known by its name alone, so that it keeps what it has stored.
+/// Set in [`Account::created`] from feature level 6 on. An older user is still identified by its name alone,
+/// so that it keeps the records stored under that name.
 pub const HAS_IDENTITY: u64 = 1 << 63;
-/// No name has this byte, because names are UTF-8.
+/// Ends the name within an identity. No name has this byte, because names are UTF-8.
 const NAME_END: u8 = 0xff;
 
 impl Account {
@@ -218,7 +224,8 @@ pub fn decode_number(bytes: &[u8]) -> u64 {
     bytes.first_chunk().map_or(0, |number| u64::from_le_bytes(*number))
 }
 
-/// The version at which a stored user was created, and the user. One that cannot be read is off and may do nothing.
+/// Returns the version at which a stored user was created, and the user. A user that cannot be decoded is
+/// disabled and has no permissions.
 pub fn decode_user(name: &str, value: &[u8]) -> (u64, User) {
     let user = value.get(8..).and_then(decode_list).and_then(|rules| User::of_rules(name, rules));
     (decode_number(value), user.unwrap_or_else(|| User::blank(name)))
@@ -241,13 +248,13 @@ pub fn digest(fields: &[u8]) -> Digest {
 /// The reply to a write that a node has submitted to a Byzantine-tolerant class of a zero-trust cluster.
 pub const UNSIGNED: &str = "NOPERM this class takes only writes that a native client has signed; start `quorate client --config FILE --key-file client-64.key` beside the application, and connect to that";
 
-/// The rules that the operator has given a native client. Unreadable ones allow nothing.
+/// Builds a user from the rules that the operator has given a native client. Unreadable rules allow nothing.
 pub fn client_user(client: NodeId, rules: &[u8]) -> User {
     let name = format!("client-{client}");
     decode_list(rules).and_then(|rules| User::of_rules(&name, rules)).unwrap_or_else(|| User::blank(&name))
 }
 
-/// The reply to a write that those rules forbid.
+/// The reply to a write that a native client's rules forbid.
 pub fn client_refusal(client: &User, denial: &Denial) -> String {
     format!("NOPERM {}; see `quorate ctl trust`", denial.text(&client.name, true))
 }

@@ -1,4 +1,4 @@
-//! [`Selector`]: one set of commands, key patterns and channel patterns. A user may run what any of its selectors allows in full.
+//! [`Selector`]: one set of ACL rules for commands, key patterns and channel patterns. A user may run a command if one of its selectors allows the command with all its keys and channels.
 
 use super::{Budget, categories};
 use crate::Op;
@@ -14,10 +14,10 @@ const AFTER_ALL_KEYS: &str = "Adding a pattern after the * pattern (or the 'allk
                               effect. Try 'resetkeys' to start with an empty list of patterns";
 const AFTER_ALL_CHANNELS: &str = "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does not have \
                                   any effect. Try 'resetchannels' to start with an empty list of channels";
-/// An error and the log show this much of a key or channel.
+/// Errors and the ACL log show at most this many bytes of a key or channel.
 const OBJECT_BYTES_MAX: usize = 256;
 
-/// Of several selectors' reasons, the greatest is reported.
+/// Why a selector denies a command. If several selectors deny it, the greatest reason is reported.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Reason {
     Command,
@@ -90,7 +90,8 @@ pub struct Selector {
 }
 
 impl Selector {
-    /// Only a front end `checks_names`: a replica's verdict must not depend on the commands that its release knows.
+    /// Applies one rule. Only a front end sets `checks_names`, which rejects unknown command names: a
+    /// replica's result must not depend on the commands that its release knows.
     pub(super) fn apply(&mut self, rule: &[u8], checks_names: bool) -> Result<(), &'static str> {
         match (&rule.to_ascii_lowercase()[..], rule) {
             (b"allkeys" | b"~*", _) => self.keys = vec![(b"*".to_vec(), READ | WRITE)],
@@ -217,21 +218,22 @@ impl Selector {
         let key = crate::database::name(key);
         budget.take(1 + self.keys.len()) && self.patterns(access).any(|pattern| budget.matches(pattern, key))
     }
-    /// Whether it allows every key that begins with `prefix`.
+    /// Whether the selector allows every key that begins with `prefix`.
     pub fn allows_prefix(&self, prefix: &[u8], access: u8, budget: &Budget) -> bool {
         let covers = |pattern: &[u8]| {
             budget.take(pattern.len()) && ends_with_wildcard(pattern) && budget.matches(pattern, prefix)
         };
         budget.take(1 + self.keys.len()) && self.patterns(access).any(covers)
     }
-    /// As in Redis, the pattern of a subscription must equal one of the rules.
+    /// Whether the selector allows a channel. As in Redis, the pattern of a subscription must equal the
+    /// pattern of a rule.
     pub(crate) fn allows_channel(&self, name: &[u8], is_pattern: bool, budget: &Budget) -> bool {
         let allows =
             |pattern: &Vec<u8>| if is_pattern { pattern == name } else { budget.matches(pattern, name) };
         self.has_all_channels() || budget.take(1 + self.channels.len()) && self.channels.iter().any(allows)
     }
 
-    /// `args` follow the command's name.
+    /// Checks a command with its keys and channels. `args` follow the command's name.
     pub(super) fn check<'a>(
         &self,
         command: &Command,
@@ -275,7 +277,7 @@ impl Selector {
         args: impl Iterator<Item = &'a [u8]> + Clone,
         budget: &Budget,
     ) -> Option<&'a [u8]> {
-        // The name of an index is routed like a key, but is none.
+        // The name of a search index is routed like a key, but is not one.
         if op.key_access().is_empty() || self.has_all_keys() {
             return None;
         }
@@ -302,7 +304,8 @@ fn check_name(name: &str, first: Option<&str>, allows: bool) -> Result<(), &'sta
     }
 }
 
-/// What the flags of a key specification need. A command that neither returns nor changes the value needs any pattern.
+/// The access bits that the flags of a key specification require. A command that neither returns nor changes
+/// the value requires none, so any matching pattern allows it.
 fn access_of(flags: &str) -> u8 {
     let bit = |flag| match flag {
         "access" => READ,
@@ -319,7 +322,7 @@ fn ends_with_wildcard(pattern: &[u8]) -> bool {
     pattern.ends_with(b"*") && !pattern.ends_with(b"\\*") && !may_be_open
 }
 
-/// Rules are shown with spaces between them.
+/// Rejects a pattern with whitespace or a NUL, because rules are shown with spaces between them.
 fn checked_pattern(pattern: &[u8]) -> Result<Vec<u8>, &'static str> {
     let is_valid = !pattern.iter().any(|byte| byte.is_ascii_whitespace() || *byte == 0);
     is_valid.then(|| pattern.to_vec()).ok_or(SYNTAX)

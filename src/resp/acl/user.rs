@@ -1,4 +1,4 @@
-//! [`User`]: the result of the rules of `ACL SETUSER`, and the verdict on a command.
+//! [`User`]: the state that the rules of `ACL SETUSER` build, and the check of whether the user may run a command.
 
 use super::selector::{Denial, READ, Reason, SYNTAX, Selector, WRITE};
 use super::{Budget, Logins};
@@ -11,7 +11,8 @@ use subtle::{Choice, ConstantTimeEq};
 
 pub const DEFAULT: &str = "default";
 
-/// With a lower quota, the replies to logging in can use up all of it. Changing this needs a new feature level.
+/// The lowest byte quota with which a user still counts as an administrator. With a lower one, the replies to
+/// logging in can use up all of it. Changing this needs a new feature level.
 pub const ADMIN_BYTES_PER_SECOND_MIN: u64 = 1024;
 
 const BAD_HASH: &str =
@@ -75,13 +76,14 @@ impl Quota {
     }
 }
 
-/// What `client.password` means for a user. It is a setting of each node, and is never replicated.
+/// How the setting `client.password` applies to a user. That setting belongs to each node, and is never
+/// replicated.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Configured {
     Ignored,
-    /// It is the only password, and a node without one asks for none.
+    /// It is the user's only password. A node without the setting asks for no password.
     Only,
-    /// It is one of the passwords.
+    /// It is one of the user's passwords.
     Also,
 }
 
@@ -94,12 +96,13 @@ pub struct User {
     passwords: Vec<PasswordHash>,
     /// It has no effect, and is only shown.
     skips_sanitizing: bool,
-    /// Invariant: not empty. The rules outside parentheses make the first.
+    /// Invariant: not empty. The first selector holds the rules outside parentheses.
     pub selectors: Vec<Selector>,
-    /// The only worker id that it may push as.
+    /// The only worker id that the user may give to `MODEL.PUSH`.
     pub worker: Option<u64>,
     pub quota: Quota,
-    /// Whether its connections begin in relaxed order. With `None`, the user `default` decides.
+    /// Whether the user's connections begin in relaxed order (`CLIENT ORDER`). With `None`, the user
+    /// `default` decides.
     pub is_relaxed: Option<bool>,
 }
 
@@ -193,14 +196,14 @@ impl User {
         }
     }
 
-    /// Whether it takes any password on a node whose `client.password` is `configured`.
+    /// Whether the user accepts any password on a node whose `client.password` is `configured`.
     pub fn is_open(&self, configured: Option<PasswordHash>) -> bool {
         self.has_no_password || self.configured == Configured::Only && configured.is_none()
     }
     pub fn takes_configured_password(&self) -> bool {
         self.configured != Configured::Ignored
     }
-    /// The passwords that such a node accepts.
+    /// The user's passwords on a node whose `client.password` is `configured`.
     pub fn passwords(&self, configured: Option<PasswordHash>) -> impl Iterator<Item = PasswordHash> {
         let configured =
             configured.filter(|hash| self.takes_configured_password() && !self.passwords.contains(hash));
@@ -213,7 +216,7 @@ impl User {
         self.is_enabled & (bool::from(found) | self.is_open(configured))
     }
 
-    /// Whether it can log in and run `ACL SETUSER`, and so undo any change.
+    /// Whether the user can log in and run `ACL SETUSER`, and so undo any change.
     pub fn is_administrator(&self, logins: Logins) -> bool {
         let has_credential = self.is_open(None) && !logins.needs_password
             || !self.passwords.is_empty()
@@ -233,7 +236,7 @@ impl User {
             self.is_relaxed.map(|is_relaxed| if is_relaxed { "order=relaxed" } else { "order=strict" });
         flags.into_iter().flatten().chain(order).map(Vec::from).collect()
     }
-    /// The rules about what it may do, without those about logging in.
+    /// The rules about what the user may do, without those about logging in.
     pub fn permission_rules(&self) -> Vec<Vec<u8>> {
         let mut rules = self.selectors[0].rules();
         let enclosed = |selector: &Selector| [b"(", &selector.rules().join(&b' ')[..], b")"].concat();
@@ -242,7 +245,7 @@ impl User {
         rules.extend(self.quota.rules());
         rules
     }
-    /// The rules that make this user of a blank one.
+    /// The rules that turn a blank user into this one.
     pub fn stored_rules(&self) -> Vec<Vec<u8>> {
         let configured = match self.configured {
             Configured::Ignored => Vec::new(),
@@ -262,7 +265,7 @@ impl User {
         self.worker.is_some() || !self.selectors.iter().any(Selector::allows_everything)
     }
 
-    /// Whether it may run a command. `args` follow the command's name.
+    /// Checks whether the user may run a command. `args` follow the command's name.
     pub fn check<'a>(
         &self,
         command: &Command,
@@ -281,7 +284,7 @@ impl User {
         if command.flags.has(Flags::NO_AUTH) {
             return Ok(());
         }
-        // A further selector reads the arguments again, and copies one for its denial.
+        // Each further selector reads the arguments again, and copies one of them for its denial.
         let mut selector_steps = 64;
         for arg in args.clone() {
             budget.allow_for(arg);
@@ -324,7 +327,7 @@ impl User {
             && self.selectors.iter().any(|selector| selector.allows_channel(name, is_pattern, budget))
     }
 
-    /// The literal beginnings of the patterns that it may write to. None begins with another.
+    /// The literal prefixes of the key patterns that the user may write to. None begins with another.
     pub fn written_prefixes(&self) -> Vec<Vec<u8>> {
         let patterns = self.selectors.iter().flat_map(|selector| selector.patterns(WRITE));
         let mut prefixes: Vec<_> = patterns.map(crate::glob::literal_prefix).collect();

@@ -1,4 +1,4 @@
-//! The macro that turns the lines of `rows` into types and tables.
+//! The macro that turns the command table in `rows` into types and lookup tables.
 
 /// The bytes of `name` in lower case. `N` is its length.
 pub const fn lowercase<const N: usize>(name: &str) -> [u8; N] {
@@ -21,19 +21,19 @@ macro_rules! commands {
                 $l_summary:literal;)*
         }
     ) => {
-        /// A command that the store carries out. The number is in every log: never reuse one.
+        /// A command that the store executes. The numbers are stored in logs, so never reuse one.
         #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
         #[repr(u8)]
         pub enum Op { $($(#[doc = $summary] $op = $opcode,)*)* $($i_op = $i_opcode,)* }
 
-        /// A command that the node a client talks to answers itself.
+        /// A command that the client's node answers itself, without the store.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub enum Local { $(#[doc = $l_summary] $local,)* }
 
         impl Op {
             /// Every opcode, in order of declaration.
             pub const ALL: &'static [Op] = &[$($(Op::$op,)*)* $(Op::$i_op,)*];
-            /// The op of a number, if there is one.
+            /// The command with this opcode, if there is one.
             #[inline]
             pub fn from_u8(number: u8) -> Option<Op> {
                 static OPS: [Option<Op>; 256] = {
@@ -48,7 +48,7 @@ macro_rules! commands {
             pub fn name(self) -> &'static str {
                 match self { $($(Op::$op => $name,)*)* $(Op::$i_op => $i_name,)* }
             }
-            /// Whether only front ends send it. It is not among [`COMMANDS`].
+            /// Whether only front ends send the command. Such a command is not among [`COMMANDS`].
             pub fn is_internal(self) -> bool {
                 matches!(self, $(Op::$i_op)|*)
             }

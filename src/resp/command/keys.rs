@@ -1,4 +1,5 @@
-//! Which arguments of a command are keys. Routing, fences and `COMMAND GETKEYS` all use [`Op::keys`].
+//! Finds which arguments of a command are keys. Routing, the check that a group owns the keys, and
+//! `COMMAND GETKEYS` all use [`Op::keys`].
 
 use super::Keys;
 use crate::Op;
@@ -6,9 +7,9 @@ use crate::Op;
 /// Where a command has its keys. The command's name is at position 0.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum KeyLayout {
-    /// It has no keys, and runs in group 1.
+    /// The command has no keys, and runs in group 1.
     None,
-    /// It has no keys, and runs in every group.
+    /// The command has no keys, and runs in every group.
     Every,
     Fixed(Keys),
     /// The argument `at` says how many keys follow it. A destination is one more key, at position 1.
@@ -60,7 +61,8 @@ impl Op {
         args.clone().take(destinations).chain(args.skip(skipped).take(span).step_by(step))
     }
 
-    /// How many destinations come first, how many arguments precede the other keys, over how many those are spread, and their distance.
+    /// Returns the number of leading destination keys, the number of arguments before the other keys, the
+    /// number of arguments that those keys span, and the step between them.
     #[inline(always)]
     pub(crate) fn key_span<'a>(
         self,

@@ -22,7 +22,7 @@ pub fn level_error(name: &str, needed: u64, current: u64) -> String {
 }
 
 impl Op {
-    /// The lowest feature level at which a replica executes it.
+    /// The lowest feature level at which a replica executes the command.
     #[inline]
     pub fn level(self) -> u64 {
         match self as u8 {
@@ -34,22 +34,24 @@ impl Op {
         }
     }
 
-    /// Whether it changes nothing.
+    /// Whether the command changes nothing.
     #[inline]
     pub fn is_read(self) -> bool {
         self.flags().has(Flags::READONLY)
     }
-    /// Whether it can make the store grow.
+    /// Whether the command can make the store grow.
     #[inline]
     pub fn may_grow(self) -> bool {
         // Redis does not flag these two, but a longer name takes memory.
         self.flags().has(Flags::DENYOOM) || matches!(self, Op::Rename | Op::Renamenx)
     }
-    /// Whether it may have `count` arguments in a batch. Front ends check the arity too; this keeps a forged batch harmless.
+    /// Whether the command may have `count` arguments in a batch. Front ends check the arity too; this check
+    /// keeps a forged batch harmless.
     #[inline(always)]
     pub fn accepts(self, count: usize) -> bool {
         match self {
-            // The front end gives these five other arguments than the client's.
+            // The front end rewrites the arguments of these five commands, so their arity differs from the
+            // client's.
             Op::Exec => count == 2,
             Op::Once => 1 <= count,
             Op::Watch => 2 <= count,
@@ -66,16 +68,16 @@ pub(super) fn arity_allows(arity: i8, count: usize) -> bool {
     if arity < 0 { usize::from(arity.unsigned_abs()) <= count } else { count == arity as usize }
 }
 
-/// Who carries a command out.
+/// The component that executes a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
-    /// The store, by way of the log or of a read index.
+    /// The store, through the log or through a read index.
     Data(Op),
     /// The front end, without the store.
     Local(Local),
 }
 
-/// Where a command's documentation puts it.
+/// A command's category in the documentation. It is unrelated to consensus groups.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Group {
     /// Commands on keys of any type.
@@ -147,7 +149,7 @@ impl Flags {
     pub(crate) const READONLY: Flags = Flags(2);
     /// Can make the store grow: refused when memory is used up.
     pub const DENYOOM: Flags = Flags(4);
-    /// In constant or logarithmic time.
+    /// Runs in constant or logarithmic time.
     pub(crate) const FAST: Flags = Flags(8);
     /// Answered while the node loads its state.
     pub const LOADING: Flags = Flags(16);
@@ -187,9 +189,9 @@ impl Flags {
 /// The positions of the keys among a command's arguments.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Keys {
-    /// Place of the first; 0 for none. The name is at place 0.
+    /// The position of the first key, or 0 for none. The command's name is at position 0.
     pub first: i8,
-    /// Place of the last; negative counts from the end.
+    /// The position of the last key. A negative one counts from the end.
     pub last: i8,
     /// Distance between keys.
     pub step: i8,
@@ -210,9 +212,9 @@ pub struct Command {
     pub keys: Keys,
     /// The command's category in the documentation.
     pub group: Group,
-    /// Since which version of Redis the command is known.
+    /// The version of Redis that introduced the command.
     pub since: &'static str,
-    /// What it does, in a sentence.
+    /// A one-sentence description.
     pub summary: &'static str,
 }
 

@@ -5,11 +5,13 @@
 //! internal   variant = opcode, name, arity, flags
 //! local      variant, name, arity, flags, group, first Redis version, summary
 //! ```
-//! The arity counts the name; a negative one is a minimum. The key layouts are in `keys`. Key access flags are those of Redis's key
-//! specifications, one set for each of the first keys; the last set also covers the remaining keys.
+//! The arity counts the name; a negative one is a minimum. The key layouts are in `keys`. Key access flags
+//! are those of Redis's key specifications, one set for each of the first keys; the last set also covers the
+//! remaining keys.
 //!
-//! Opcodes are in every log: never reuse one. `Op::level` gives the feature level of each.
-//! 237 belongs to `coordination`, 240 to 243 to `system::catalog`, 244 to 249 to the audit trail, and 254 and 255 to `transaction`.
+//! Opcodes are stored in logs, so never reuse one. `Op::level` gives the feature level of each. Opcode 237
+//! belongs to `coordination`, 240 to 243 to `system::catalog`, 244 to 249 to the audit trail, and 254 and 255
+//! to `transaction`.
 
 use super::define::{commands, lowercase};
 use super::keys::{self, KeyLayout};

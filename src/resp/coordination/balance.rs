@@ -1,8 +1,9 @@
-//! How a read of all partitions notices half of a transaction, from feature level 6 on.
+//! Lets a read of all partitions detect that it has seen only part of a transaction, from feature level 6 on.
 //!
-//! Each group keeps a number, its *balance*. A transaction that writes gives each of its groups a random *amount*, which the group adds
-//! to its balance in the commit. The amounts of one transaction sum to zero. So the balances that come with the replies to a read sum to
-//! zero if it has seen each transaction in all its groups or in none, and otherwise only by a chance of 2^-64.
+//! Each group keeps a number, its *balance*. A transaction that writes gives each of its groups a random
+//! *amount*, which the group adds to its balance in the commit. The amounts of one transaction sum to zero.
+//! So the balances that come with the replies to a read sum to zero if the read has seen each transaction in
+//! all its groups or in none, and otherwise only by a chance of 2^-64.
 //!
 //! ```text
 //! reply   >2 · the balance as an integer · the command's own reply
@@ -15,7 +16,8 @@ use crate::read::{self, Kind};
 use crate::waiting::hash;
 use quorate_core::base::Prng;
 
-/// Asks for the balance with the reply to a command that [`can_report`] it. Those take no locks, so it shares the bit of `FLAG_UNLOCKED`.
+/// Asks for the balance with the reply to a command that [`can_report`] it. Such commands take no locks, so
+/// this flag can share the bit of `FLAG_UNLOCKED`.
 pub const FLAG_BALANCE: u8 = 4;
 
 const HEADER: &[u8] = b">2\r\n";
@@ -38,7 +40,7 @@ pub fn sum(balances: impl Iterator<Item = u64>) -> u64 {
     balances.fold(0, u64::wrapping_add)
 }
 
-/// What precedes the command's own reply.
+/// The bytes that precede the command's own reply.
 pub fn header(balance: u64) -> Vec<u8> {
     [HEADER, format!(":{}\r\n", balance as i64).as_bytes()].concat()
 }

@@ -1,4 +1,5 @@
-//! Which locks a command needs. A lock is the hash of a key, with the lowest bit set for a write. A collision only costs a wait.
+//! Computes the locks that a command needs, for transactions across partitions. A lock is the hash of a key,
+//! with the lowest bit set for a write. A collision only costs a wait.
 
 use super::unnamed;
 use crate::Op;
@@ -9,8 +10,9 @@ use crate::waiting::hash;
 
 /// The lock on a whole group.
 pub const WHOLE: u64 = u64::MAX;
-/// The lock on keys that a command does not declare, such as those of a script. It counts as [`WHOLE`], except against a transaction
-/// that is late. The command then runs, and fails if it does use a key of that transaction.
+/// The lock on keys that a command does not declare, such as those of a script. It counts as [`WHOLE`],
+/// except against a transaction that has exceeded its timeout. The command then runs, and fails if it does
+/// use a key of that transaction.
 pub const UNDECLARED: u64 = u64::MAX - 1;
 /// A flag of a read that may be stale, and so waits for no lock.
 pub const FLAG_UNLOCKED: u8 = 4;
@@ -80,7 +82,6 @@ fn of_step(command: Command<'_>, out: &mut Vec<u64>) {
 pub struct Locks(Vec<u64>);
 
 impl Locks {
-    /// The set of these locks.
     pub fn new(mut locks: Vec<u64>) -> Locks {
         locks.sort_unstable();
         locks.dedup();
@@ -94,16 +95,15 @@ impl Locks {
     pub fn encode(&self) -> Vec<u8> {
         self.0.iter().flat_map(|lock| lock.to_le_bytes()).collect()
     }
-    /// Its locks.
     pub fn as_slice(&self) -> &[u64] {
         &self.0
     }
-    /// Whether one of its locks excludes one of the others.
+    /// Whether one of these locks conflicts with one of `others`.
     pub fn excludes(&self, others: &[u64]) -> bool {
         let Some(last) = self.0.last() else { return false };
         others.iter().any(|lock| UNDECLARED <= *lock.max(last) || self.has_key_of(*lock))
     }
-    /// The same without [`UNDECLARED`].
+    /// Like `excludes`, but ignores [`UNDECLARED`].
     pub fn excludes_declared(&self, others: &[u64]) -> bool {
         let Some(last) = self.0.iter().rfind(|lock| **lock != UNDECLARED) else { return false };
         let mut declared = others.iter().filter(|lock| **lock != UNDECLARED);

@@ -1,11 +1,19 @@
-//! The messages of transactions across the partitions of a class, from feature level 4 on. `docs/internals/groups.md#transactions` has the protocol.
+//! The messages that a coordinator sends to the groups of a transaction that spans the partitions of a class,
+//! from feature level 4 on. `docs/internals/groups.md#transactions` describes the protocol.
+//!
+//! - A *part* is one group's share of a transaction: its commands, its locks and the list of all groups.
+//! - A command that needs values from other partitions, such as `RENAME`, is a *program* that runs as
+//!   numbered *steps*. The writes of a *tentative* step take effect only with the commit.
+//! - A transaction is *late* once it has made no progress for its timeout. Any node may then *take it over*
+//!   from its coordinator, and finish it.
+//! - A *barrier* is a part whose locks exclude only other transactions.
 //!
 //! ```text
 //! message   OPCODE [verb u8 · id · number u32] [extra] [body]
-//! part      0 [priority u64 · patience u32 · is barrier u8] [group u32...] [lock u64...] [commands] [program] [amount u64, unless it is 0]
+//! part      0 [priority u64 · timeout in ms u32 · is barrier u8] [group u32...] [lock u64...] [commands] [program] [amount u64, unless it is 0]
 //! reply     an array of the status and the items
 //! ```
-//! The lowest flag of a message says that it is tentative. A batch has either only messages or none.
+//! The lowest flag bit of a message says that it is tentative. A batch has either only messages or none.
 
 pub mod balance;
 pub mod locks;
@@ -21,7 +29,7 @@ use quorate_consensus::Capabilities;
 use quorate_core::base::GroupId;
 use quorate_core::limits::MIB;
 
-/// It is not an [`Op`], so no transaction or script can contain it.
+/// The opcode of a message. It is not an [`Op`], so no transaction or script can contain it.
 pub const OPCODE: u8 = 237;
 /// The error of a group that a resize is replacing or filling.
 pub const FROZEN: &str = "TRYAGAIN the keys are moving to other partitions, and this attempt was not executed; if this lasts, run \
@@ -29,7 +37,8 @@ pub const FROZEN: &str = "TRYAGAIN the keys are moving to other partitions, and 
 /// The error of group 1 once it holds only metadata.
 pub const KEYS_MOVED: &str =
     "TRYAGAIN the keys have moved to other partitions, and this attempt was not executed";
-/// The reply to each command of a batch that has met a lock and has not run. No command can produce it.
+/// The reply to each command of a batch that has not run because of a lock. No command can produce this
+/// reply.
 pub const LOCKED: &[u8] = b"!6\r\nLOCKED\r\n";
 /// Begins the reply of a script that needs another partition.
 pub const SUSPENDED: &[u8] = b">2\r\n";
@@ -40,11 +49,12 @@ pub const UNRECORDED: &[u8] = b">0\r\n";
 /// The error for a command on a key whose transaction cannot end.
 pub const STUCK: &str = "TRYAGAIN a key is locked by a transaction that waits for an unavailable partition; this attempt was not executed";
 
-/// A backup captures so many groups together.
+/// The most partitions that a class with transactions may have. A backup captures up to this many groups
+/// together.
 pub(crate) const PARTITIONS_MAX: u32 = 256;
-/// The size of one command or transaction across partitions.
+/// The size limit of one command or transaction across partitions.
 pub const COMMAND_BYTES_MAX: usize = 32 * MIB;
-/// The stored data that one command or script carries to another partition.
+/// The most stored data that one command or script may carry to another partition.
 pub const CARRIED_BYTES_MAX: usize = 16 * MIB;
 
 /// Whether commands may span the partitions of this class. One node coordinates them, so the class must trust its nodes.
@@ -52,12 +62,13 @@ pub fn is_transactional(class: &Class) -> bool {
     allows_transactions(class.partitions, class.protocol.capabilities())
 }
 
-/// Whether its state may have open transactions. After a switch to a Byzantine-tolerant protocol, it still finishes earlier ones.
+/// Whether the class's state may have open transactions. After a switch to a Byzantine-tolerant protocol, a
+/// class still finishes earlier ones.
 pub fn may_have_transactions(class: &Class) -> bool {
     is_transactional(class) || 0 < class.era.number && (2..=PARTITIONS_MAX).contains(&class.partitions)
 }
 
-/// Like [`is_transactional`].
+/// Like [`is_transactional`], for a class with this many partitions and a protocol with these capabilities.
 pub fn allows_transactions(partitions: u32, capabilities: Capabilities) -> bool {
     (2..=PARTITIONS_MAX).contains(&partitions) && !capabilities.is_byzantine() && !capabilities.is_eventual()
 }
@@ -69,12 +80,14 @@ pub fn too_much_carried() -> String {
     )
 }
 
-/// Names a transaction: the node, shard and start of its coordinator, and then a rising number in big endian.
+/// Identifies a transaction: the node, shard and start of its coordinator, followed by an increasing number
+/// in big endian.
 pub type Id = [u8; 18];
-/// The bytes of an id that name its coordinator.
+/// The number of leading bytes of an id that identify its coordinator.
 pub const COORDINATOR_BYTES: usize = 10;
 
-/// What a message asks of a group. The numbers are in logs.
+/// What a message asks of a group. The numbers are stored in logs. "The items" below are those that follow
+/// the status in the reply.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Verb {
     /// Asks for the locks in attempt `number`, below feature level 5. The first attempt has the [`Part`] as its body. The items are the
@@ -86,28 +99,31 @@ pub enum Verb {
     Abort,
     /// Removes a committed part.
     Forget,
-    /// Takes the part over from its coordinator. The items are the attempt that holds the locks or 0, the program, and a 1 if the part was
-    /// enqueued.
+    /// Takes the part over from its coordinator. The items are the number of the attempt that holds the locks
+    /// (or 0), the program, and a 1 if the part came with `Enqueue`.
     Inquire,
-    /// A read. The items are the id, progress, patience and groups of each part.
+    /// A read that lists the group's parts. The items are the id, progress, timeout and groups of each part.
     List,
-    /// Lets the sender's batches run again, unless `number` is 1, and reserves their keys. The body has a frame with the locks of each
-    /// connection that waits, and `extra` the milliseconds since the first began. The item has a byte for each frame: 1 while it must wait.
+    /// Lets the sender's batches run again after they met a lock, unless `number` is 1, and reserves their
+    /// keys. The body has a frame with the locks of each waiting connection, and `extra` has the milliseconds
+    /// since the first of them began to wait. The item has a byte for each frame, which is 1 while that
+    /// connection must wait.
+    ///
     /// Below feature level 5, all connections wait until no lock is held, and the whole group is reserved.
     Resume,
-    /// Ends that reservation.
+    /// Ends the reservation that `Resume` has made.
     Release,
     /// Stores the body as chunk `number` of the upload `extra`.
     Chunk,
-    /// Stands for the message in the upload `extra`.
+    /// Runs the message that was uploaded in chunks as the upload `extra`.
     Large,
     /// Runs the commands of the body. This and the verbs up to `Script` are *steps*: each runs once for its `number`, and its reply is recorded.
     Run,
-    /// Like `Run`, and replies with large values themselves.
+    /// Like `Run`, but the reply contains large values instead of references to them.
     Inline,
-    /// Tells whether an `EXEC` would be admitted.
+    /// Checks whether an `EXEC` would be admitted.
     Check,
-    /// Tells whether a `JSON.MSET` would succeed.
+    /// Checks whether a `JSON.MSET` would succeed.
     Rehearse,
     /// Serializes the keys of a command.
     Export,
@@ -115,18 +131,20 @@ pub enum Verb {
     Borrow,
     /// Deletes the key `extra` without a notification.
     Remove,
-    /// Repeats the reply to a `ONCE`, if it has one.
+    /// Repeats the recorded reply to a `ONCE`, if there is one.
     LookUp,
     /// Records `extra` as the reply to a `ONCE`.
     Record,
     /// Continues the script whose history is `extra`.
     Script,
-    /// Like `Prepare`, but a part that must wait gets its locks as soon as they are free. After the time, `Ok` has a 1 if an older
-    /// transaction waits for them, and `Stuck` has a 1 if its commands are to fail, and the locks that a late transaction keeps from it.
+    /// Like `Prepare`, but a part that must wait is queued, and gets its locks as soon as they are free. The
+    /// first item is the log's time. With `Ok`, a 1 follows if an older transaction waits for the locks. With
+    /// `Stuck`, a 1 follows if the part's commands are to fail, and then the locks that it needs and a late
+    /// transaction holds.
     Enqueue,
-    /// A read of what attempt `number` of an `Enqueue` would answer now.
+    /// A read that returns the reply that attempt `number` of an `Enqueue` would get now.
     Poll,
-    /// Tells an enqueued part that was taken over that another group has begun to run the transaction.
+    /// Informs an enqueued part that was taken over that another group has begun to run the transaction.
     Confirm,
     /// A step that drops the writes of all tentative steps, from feature level 6 on.
     Discard,
@@ -147,7 +165,8 @@ pub struct Message<'a> {
     pub number: u32,
     pub extra: &'a [u8],
     pub body: &'a [u8],
-    /// The writes of this step take effect only with the commit, and any limit stops it. It counts from feature level 6 on.
+    /// The writes of this step take effect only with the commit, and any limit stops it. The flag has an
+    /// effect from feature level 6 on.
     pub is_tentative: bool,
 }
 
@@ -175,21 +194,23 @@ impl<'a> Message<'a> {
 /// What one group keeps of a transaction until it commits.
 #[derive(Clone, Copy, Debug)]
 pub struct Part<'a> {
-    /// The lower one gets a contested lock.
+    /// The part with the lower number gets a contested lock.
     pub priority: u64,
-    /// After so long without progress, other nodes finish the transaction.
+    /// After this long without progress, other nodes finish the transaction.
     pub timeout_ms: u32,
-    /// Its locks exclude only other transactions. From feature level 6 on, barriers do not exclude each other.
+    /// Whether the part's locks exclude only other transactions. From feature level 6 on, barriers do not
+    /// exclude each other.
     pub is_barrier: bool,
     /// All groups of the transaction.
     pub groups: &'a [u8],
     /// An encoded [`locks::Locks`].
     pub locks: &'a [u8],
-    /// What the commit runs.
+    /// The commands that the commit runs.
     pub commands: &'a [u8],
-    /// In the first group, the command from which the steps follow, if there are any.
+    /// The command that the transaction's steps are derived from, if it has steps. Only the first group
+    /// stores it.
     pub program: &'a [u8],
-    /// What the commit adds to the group's [`balance`].
+    /// The amount that the commit adds to the group's [`balance`].
     pub amount: u64,
 }
 
@@ -220,12 +241,13 @@ pub fn decode_groups(bytes: &[u8]) -> Vec<GroupId> {
     bytes.as_chunks().0.iter().map(|id| GroupId(u32::from_le_bytes(*id))).collect()
 }
 
-/// How a reply begins. The numbers are in recorded replies.
+/// The first element of a reply. The numbers are stored in recorded replies.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Status {
     /// The group has done what was asked.
     Ok,
-    /// Others hold the locks, or come first. For a step or a commit: the part needs a `Confirm`.
+    /// Other transactions hold the locks, or are ahead in the queue. For a step or a commit, it means that
+    /// the part needs a `Confirm`.
     Wait,
     /// A command of the part cannot be admitted.
     Refused,
@@ -268,11 +290,10 @@ pub fn frame(opcode: u8, flags: u8, args: &[&[u8]]) -> Vec<u8> {
 /// A command of a batch, with the `SCOPE` that precedes it.
 #[derive(Clone, Copy, Debug)]
 pub struct Scoped<'a> {
-    /// Both frames.
+    /// The encoded `SCOPE` and command together.
     pub bytes: &'a [u8],
-    /// The `SCOPE`, or nothing.
+    /// The encoded `SCOPE`, which holds the user's access rules. Empty if there is none.
     pub scope: &'a [u8],
-    /// The command.
     pub frame: Frame<'a>,
 }
 
@@ -295,7 +316,7 @@ impl<'a> Scoped<'a> {
     }
 }
 
-/// The command that a `ONCE` names, or else the command itself.
+/// The command that a `ONCE` wraps, or else the command itself.
 #[inline]
 pub fn unnamed(command: Command<'_>) -> Command<'_> {
     match (command.op == Op::Once).then(|| super::named::Name::decode(command.args().next()?)).flatten() {

@@ -1,4 +1,5 @@
-//! How an index spans the partitions of its class. The store knows what to ask them, and the front end how to reach them.
+//! The interface for search indexes that span the partitions of a class. The store decides which commands to
+//! send to the partitions, and the front end delivers them.
 
 use super::PARTITIONS_MAX;
 use crate::Op;
@@ -41,7 +42,7 @@ pub trait Partitions: Send {
         commands: Vec<(GroupId, Vec<u8>)>,
         access: Access,
     ) -> Pending<'_, Vec<Result<Bytes, Failure>>>;
-    /// Keeps a cursor, and returns its id.
+    /// Stores a cursor, and returns its id.
     fn keep(&mut self, _cursor: Cursor) -> Result<u64, String> {
         Err(NEEDS_COORDINATOR.into())
     }
@@ -51,7 +52,8 @@ pub trait Partitions: Send {
     }
 }
 
-/// Runs a command that `is_scattered` under an encoded `SCOPE`, which may be empty.
+/// Runs a command on an index that spans partitions (see `is_scattered`). It is given the encoded `SCOPE`
+/// with the user's access rules, which may be empty.
 pub type Scatter = for<'a> fn(
     &'a mut dyn Partitions,
     &'a Class,
@@ -71,21 +73,21 @@ pub fn needs_coordinator<'a>(op: Op, args: impl Iterator<Item = &'a [u8]>) -> bo
         || op == Op::FtAggregate && args.skip(2).any(|arg| arg.eq_ignore_ascii_case(b"WITHCURSOR"))
 }
 
-/// What a node keeps of an aggregation between two pages.
+/// The state of an `FT.AGGREGATE` that a node keeps between two pages of results.
 #[derive(Debug, Default)]
 pub struct Cursor {
-    /// 0 until it has been kept.
+    /// 0 until `Partitions::keep` has stored the cursor.
     pub id: u64,
-    /// The `SCOPE` and the command that have begun it, as in a batch.
+    /// The `SCOPE` and the command that opened the cursor, encoded as in a batch.
     pub scope: Vec<u8>,
     pub command: Vec<u8>,
-    /// The rows of a page.
+    /// The number of rows per page.
     pub count: usize,
     pub idle_ms_max: u64,
     pub total: Option<usize>,
-    /// Those that are yet to be sent, in RESP.
+    /// The rows that are yet to be sent, in RESP.
     pub rows: std::collections::VecDeque<Vec<u8>>,
-    /// Where the search goes on, unless it is complete.
+    /// Where the search resumes, unless it is complete.
     pub position: Option<Vec<u8>>,
 }
 
@@ -96,7 +98,8 @@ pub fn is_scattered(class: &Class, name: &[u8]) -> bool {
         && !class.protocol.capabilities().is_eventual()
 }
 
-/// Whether all keys that begin with `prefix` have its hash slot.
+/// Whether `prefix` contains a complete hash tag, so that all keys that begin with it have the same hash
+/// slot.
 pub fn has_hash_tag(prefix: &[u8]) -> bool {
     let tag = prefix.iter().skip_while(|byte| **byte != b'{');
     tag.skip(1).position(|byte| *byte == b'}').is_some_and(|len| 0 < len)

@@ -10,7 +10,7 @@
 
 use thiserror::Error;
 
-/// What a client may ask of memory with one command.
+/// The size limits of one command, which bound the memory that a client can claim.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
     /// Most arguments of a command, its name included.
@@ -21,34 +21,34 @@ pub struct Limits {
     pub command_bytes_max: usize,
 }
 
-/// Longest inline command and longest line of a number, in bytes (Redis's PROTO_INLINE_MAX_SIZE).
+/// The longest inline command and the longest line with a number, in bytes (Redis's PROTO_INLINE_MAX_SIZE).
 pub(crate) const INLINE_BYTES_MAX: usize = 64 * 1024;
 
 impl Limits {
-    /// What a client may ask for before it has authenticated (as in Redis): enough to authenticate.
+    /// The limits before a client has authenticated. As in Redis, they are just enough to authenticate.
     pub const UNAUTHENTICATED: Limits =
         Limits { args_max: 10, bulk_bytes_max: 16 * 1024, command_bytes_max: INLINE_BYTES_MAX };
 }
 
-/// Why bytes are no command. The texts are Redis's, but for the last two, for which Redis has none.
+/// Why bytes are not a command. The texts are Redis's, except for the last two, for which Redis has none.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum Error {
-    /// An array's length is no number, or above `args_max`.
+    /// An array's length is not a number, or is above `args_max`.
     #[error("ERR Protocol error: invalid multibulk length")]
     ArrayLength,
-    /// A bulk string's length is no number, negative, or above `bulk_bytes_max`.
+    /// A bulk string's length is not a number, is negative, or is above `bulk_bytes_max`.
     #[error("ERR Protocol error: invalid bulk length")]
     BulkLength,
-    /// An array holds something else than bulk strings.
+    /// An array holds something other than bulk strings.
     #[error("ERR Protocol error: expected '$', got '{0}'")]
     NotBulk(char),
     /// An inline command has a quote that is not closed, or closed within a word.
     #[error("ERR Protocol error: unbalanced quotes in request")]
     Quotes,
-    /// A line without an end.
+    /// An inline command has no line end within `INLINE_BYTES_MAX`.
     #[error("ERR Protocol error: too big inline request")]
     InlineLength,
-    /// A bulk string is longer than it said.
+    /// A bulk string is longer than its declared length.
     #[error("ERR Protocol error: expected CRLF after a bulk string")]
     BulkEnd,
     /// The arguments together are too long.
@@ -56,19 +56,14 @@ pub enum Error {
     CommandLength(usize),
 }
 
-/// What the bytes begin with.
+/// What the parser found at the start of the input.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Parsed {
-    /// A command of `used` bytes; its arguments are `Parser::arg`. None, if it has none: Redis ignores such a command.
-    Command {
-        /// How many bytes it takes.
-        used: usize,
-    },
-    /// A part of a command of at least `needed` bytes.
-    Partial {
-        /// How many bytes it takes at least.
-        needed: usize,
-    },
+    /// A complete command of `used` bytes. `Parser::arg` returns its arguments. It may have none, and Redis
+    /// ignores such a command.
+    Command { used: usize },
+    /// An incomplete command, whose total length is at least `needed` bytes.
+    Partial { needed: usize },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -80,33 +75,34 @@ struct Span {
 /// How far the parser has come within a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Progress {
-    /// At its beginning, or past it.
+    /// Between two commands.
     #[default]
     Fresh,
-    /// No line end in this many bytes of an inline command.
+    /// Within an inline command, whose first `scanned` bytes have no line end.
     Inline { scanned: usize },
-    /// So many bulk strings are still to come, the next at this offset.
+    /// Within an array. `left` bulk strings remain, and the next begins at offset `at`.
     Array { at: usize, left: usize },
 }
 
-/// The place within one connection's stream. Invariant: spans lie within the bytes that were given last (or within `unquoted`).
+/// The parser of one connection's stream. Invariant: the spans lie within the bytes that were last passed to
+/// `parse` (or within `unquoted`).
 #[derive(Clone, Debug, Default)]
 pub struct Parser {
     progress: Progress,
     spans: Vec<Span>,
-    /// The arguments of an inline command, which may have lost quotes and escapes.
+    /// The arguments of an inline command, with quotes and escapes removed.
     unquoted: Vec<u8>,
-    /// The arguments of `replace`. The span of one is reversed, so that the bounds check of the others finds it at no cost.
+    /// The arguments that `replace` has rewritten. The span of such an argument has its start and end
+    /// swapped. It therefore fails the ordinary bounds check, which detects it at no extra cost.
     replaced: Vec<u8>,
     inline: bool,
     excess: Option<usize>,
 }
 
-/// Spans kept allocated between commands.
+/// The capacity of `spans` that is kept between commands.
 const SPANS_KEPT: usize = 256;
 
 impl Parser {
-    /// At the beginning of a stream.
     pub fn new() -> Parser {
         Parser::default()
     }
@@ -122,7 +118,7 @@ impl Parser {
         self.spans.len()
     }
 
-    /// An argument of the command that was found last. `bytes` are those that it was found in.
+    /// An argument of the last parsed command. `bytes` must be the input that the command was parsed from.
     #[inline]
     pub fn arg<'a>(&'a self, bytes: &'a [u8], index: usize) -> &'a [u8] {
         let source = if self.inline { &self.unquoted } else { bytes };
@@ -140,7 +136,8 @@ impl Parser {
         self.replaced.get(span.end as usize..span.start as usize).unwrap_or_default()
     }
 
-    /// Gives the arguments of the last command at these positions the form of keys in `database`, which is not 0.
+    /// Rewrites the arguments of the last command at these positions to the stored form of keys in
+    /// `database`, which must not be 0.
     pub fn replace(&mut self, bytes: &[u8], positions: impl Iterator<Item = usize>, database: u8) {
         let mut replaced = std::mem::take(&mut self.replaced);
         replaced.clear();
@@ -164,7 +161,8 @@ impl Parser {
         self.spans[first.min(self.spans.len())..].iter().map(move |span| self.slice(source, span))
     }
 
-    /// Looks for a command at the beginning of `bytes`. After `Partial`, `bytes` must begin with the same bytes.
+    /// Parses a command at the beginning of `bytes`. After `Partial`, the next call must pass the same bytes,
+    /// followed by more.
     #[inline]
     pub fn parse(&mut self, bytes: &[u8], limits: &Limits) -> Result<Parsed, Error> {
         debug_assert!(limits.command_bytes_max <= u32::MAX as usize / 2);
@@ -209,7 +207,8 @@ impl Parser {
     #[inline]
     fn bulks(&mut self, bytes: &[u8], mut at: usize, left: usize, limits: &Limits) -> Result<Parsed, Error> {
         for left in (1..=left).rev() {
-            // The next bulk string is taken whole or not at all, so that a cut one is found again at its beginning.
+            // A bulk string is consumed whole or not at all, so that an incomplete one is parsed again from
+            // its beginning.
             let needed = match bytes.get(at) {
                 None => at + left * BULK_BYTES_MIN,
                 Some(b'$') => match number(bytes, at + 1) {
@@ -290,10 +289,12 @@ enum Line {
     Bad,
 }
 
-/// Reads a number and its line end. As Redis reads it: no plus sign, no spaces, no leading zeros, within 64 bits.
+/// Reads a number and its line end. Like Redis, it accepts no plus sign, spaces or leading zeros, and only
+/// values that fit 64 bits.
 #[inline(always)]
 fn number(bytes: &[u8], start: usize) -> Line {
-    // Nearly all numbers have one to three digits; the loop is for them, the rest is kept out of the way.
+    // Nearly all numbers have one to three digits, so this loop is the fast path. The rare cases go to
+    // `unusual_number`.
     let mut value = 0i64;
     for at in start..bytes.len() {
         let byte = bytes[at];
@@ -303,7 +304,7 @@ fn number(bytes: &[u8], start: usize) -> Line {
             continue;
         }
         if byte != b'\r' || at == start || (bytes[start] == b'0' && 1 < at - start) {
-            return odd_number(bytes, start);
+            return unusual_number(bytes, start);
         }
         return match bytes.get(at + 1) {
             Some(b'\n') => Line::Number { value, next: at + 2 },
@@ -314,14 +315,14 @@ fn number(bytes: &[u8], start: usize) -> Line {
     Line::Cut
 }
 
-/// Negative numbers, numbers of 19 digits, and what is none.
+/// The slow path of `number`: negative numbers, numbers of 19 digits, and invalid text.
 #[cold]
-fn odd_number(bytes: &[u8], start: usize) -> Line {
+fn unusual_number(bytes: &[u8], start: usize) -> Line {
     let rest = &bytes[start..];
     let Some(end) = rest.iter().take(NUMBER_BYTES_MAX + 1).position(|b| *b == b'\r') else {
         let numeric = |(i, b): (usize, &u8)| b.is_ascii_digit() || (i == 0 && *b == b'-');
-        let hopeful = rest.len() <= NUMBER_BYTES_MAX && rest.iter().enumerate().all(numeric);
-        return if hopeful { Line::Cut } else { Line::Bad };
+        let may_be_incomplete = rest.len() <= NUMBER_BYTES_MAX && rest.iter().enumerate().all(numeric);
+        return if may_be_incomplete { Line::Cut } else { Line::Bad };
     };
     let text = &rest[..end];
     let digits = text.strip_prefix(b"-").unwrap_or(text);
@@ -336,7 +337,7 @@ fn odd_number(bytes: &[u8], start: usize) -> Line {
     }
 }
 
-/// Sign and digits of the longest 64-bit number.
+/// The length of the longest 64-bit number, with its sign.
 const NUMBER_BYTES_MAX: usize = 20;
 
 /// C's `isspace`, which Redis splits inline commands by.
@@ -354,8 +355,8 @@ fn unquote<'a>(text: &'a [u8], out: &mut Vec<u8>) -> Option<&'a [u8]> {
     let mut at = 0;
     while let Some(&byte) = text.get(at) {
         match byte {
-            b'"' => return ended(text, double_quoted(text, at + 1, out)?),
-            b'\'' => return ended(text, single_quoted(text, at + 1, out)?),
+            b'"' => return after_quote(text, double_quoted(text, at + 1, out)?),
+            b'\'' => return after_quote(text, single_quoted(text, at + 1, out)?),
             // Redis's strings end at a zero byte.
             0 => return Some(&[]),
             space if is_space(space) => break,
@@ -366,12 +367,12 @@ fn unquote<'a>(text: &'a [u8], out: &mut Vec<u8>) -> Option<&'a [u8]> {
     Some(&text[at..])
 }
 
-/// After a closing quote comes a space or nothing.
-fn ended(text: &[u8], at: usize) -> Option<&[u8]> {
+/// Returns the text after a closing quote, which must be empty or begin with a space.
+fn after_quote(text: &[u8], at: usize) -> Option<&[u8]> {
     text.get(at).is_none_or(|b| is_space(*b)).then(|| &text[at..])
 }
 
-/// Takes what stands before the closing quote; returns the place behind it.
+/// Appends the unescaped text up to the closing quote, and returns the position after the quote.
 fn double_quoted(text: &[u8], mut at: usize, out: &mut Vec<u8>) -> Option<usize> {
     loop {
         match *text.get(at)? {
@@ -402,7 +403,7 @@ fn double_quoted(text: &[u8], mut at: usize, out: &mut Vec<u8>) -> Option<usize>
     }
 }
 
-/// As `double_quoted`; only a quote is escaped here.
+/// Like `double_quoted`, but the only escape sequence is that of the quote.
 fn single_quoted(text: &[u8], mut at: usize, out: &mut Vec<u8>) -> Option<usize> {
     loop {
         match *text.get(at)? {

@@ -1,4 +1,5 @@
-//! Tests the parser against an oracle, at every split point, and on corrupted input.
+//! Tests the command parser against an independent RESP implementation (the oracle), at every split point,
+//! and on corrupted input.
 
 use super::*;
 use proptest::prelude::*;
@@ -43,7 +44,7 @@ fn encoded(args: &[Vec<u8>]) -> Vec<u8> {
     bytes
 }
 
-/// What the oracle makes of a stream: the commands up to the first frame that is none.
+/// The commands that the oracle parses from a stream, up to the first frame that is not a command.
 fn by_oracle(mut stream: &[u8]) -> Vec<Vec<Vec<u8>>> {
     let mut found = Vec::new();
     while let Ok(Some((OwnedFrame::Array(parts), used))) = redis_protocol::resp2::decode::decode(stream) {
@@ -81,7 +82,7 @@ proptest! {
     }
 
     #[test]
-    fn damage_is_survived_and_what_is_accepted_the_oracle_accepts(
+    fn corrupt_input_causes_no_panic_and_the_oracle_agrees_on_accepted_commands(
         sent in prop::collection::vec(prop::collection::vec(prop::collection::vec(any::<u8>(), 0..12), 1..5), 1..5),
         seed: u64,
     ) {
@@ -105,9 +106,9 @@ proptest! {
 }
 
 fn mutate(bytes: &mut Vec<u8>, prng: &mut Prng) {
-    const TELLING: &[u8] = b"*$\r\n-0123456789 '\"\\x\0\xff";
+    const SIGNIFICANT_BYTES: &[u8] = b"*$\r\n-0123456789 '\"\\x\0\xff";
     let at = prng.below(bytes.len() as u64 + 1) as usize;
-    let byte = TELLING[prng.below(TELLING.len() as u64) as usize];
+    let byte = SIGNIFICANT_BYTES[prng.below(SIGNIFICANT_BYTES.len() as u64) as usize];
     match prng.below(4) {
         0 => bytes.insert(at, byte),
         1 if at < bytes.len() => bytes[at] = byte,
@@ -178,7 +179,7 @@ fn what_was_scanned_is_not_scanned_again() {
     for cut in 1..stream.len() {
         assert!(matches!(parser.parse(&stream[..cut], &LIMITS), Ok(Parsed::Partial { .. })));
         if let Progress::Array { at, left } = parser.progress {
-            // It goes on at the bulk string that is cut.
+            // The parser resumes at the incomplete bulk string.
             assert_eq!(left + parser.count(), args.len());
             assert!(cut - at < 210);
         }

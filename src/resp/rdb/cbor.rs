@@ -1,6 +1,8 @@
-//! Converts a document of RedisJSON from CBOR (RFC 8949) to the text that `JSON.GET` gives for it. `None` means that it is no such document.
+//! Converts a RedisJSON document from CBOR (RFC 8949) to the text that `JSON.GET` gives for it. `None` means
+//! that the bytes are not such a document.
 //!
-//! RedisJSON writes definite lengths only, and arrays of numbers as the typed arrays of RFC 8746. No CBOR library prints those as it does.
+//! RedisJSON writes definite lengths only, and arrays of numbers as the typed arrays of RFC 8746. No CBOR
+//! library prints those arrays the way RedisJSON does.
 
 use bytes::Buf;
 use std::fmt::Write;
@@ -34,7 +36,8 @@ struct Converter<'a> {
 }
 
 impl<'a> Converter<'a> {
-    /// The major type, the bytes of the argument, and the argument.
+    /// Reads the head of a data item. Returns the major type, the width of the argument in bytes, and the
+    /// argument.
     fn head(&mut self) -> Option<(u8, usize, u64)> {
         let first = *self.rest.split_off_first()?;
         match first & 0x1f {
@@ -148,7 +151,7 @@ fn bfloat16(bits: u16) -> f64 {
     f32::from_bits(u32::from(bits) << 16).into()
 }
 
-/// The number with the fewest digits that has these bits, so that 0.3 does not become 0.300048828125.
+/// The shortest decimal number that rounds to these 16 bits, so that 0.3 does not become 0.300048828125.
 fn shortest(bits: u16, widen: fn(u16) -> f64) -> f64 {
     let exact = widen(bits);
     if !exact.is_finite() || exact.fract() == 0.0 {

@@ -14,9 +14,9 @@ pub struct Key {
 }
 
 pub enum Next {
-    /// `File::value` must follow.
+    /// The caller must call `File::value` next.
     Key(Key),
-    /// Describes something that is not a key.
+    /// A description of skipped data that is not a key.
     Omitted(String),
     /// A name and a value that describe the file, such as `aof-base`. A node of a cluster writes `slot-info` for each slot with keys.
     Property(Vec<u8>, Vec<u8>),

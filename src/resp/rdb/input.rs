@@ -1,4 +1,4 @@
-//! [`Input`]: reads lengths and strings, and keeps the offset and the checksum. It allocates only for bytes that have arrived.
+//! [`Input`]: reads the lengths and strings of Redis's RDB format, and tracks the offset and the checksum. It allocates only for bytes that have arrived.
 
 use super::{CRC, Damage, packed};
 use quorate_core::base::level;
@@ -18,7 +18,7 @@ pub struct Input<'a> {
     source: &'a mut dyn Read,
     offset: u64,
     checksum: crc::Digest<'static, u64, crc::Table<16>>,
-    /// The bytes that decoding has allocated, and their limit.
+    /// The bytes that decoding has allocated. `limit` is the most that it may.
     spent: u64,
     pub(super) limit: u64,
     /// The feature level whose formats it reads.
@@ -30,7 +30,7 @@ pub struct Input<'a> {
 }
 
 impl<'a> Input<'a> {
-    /// Decoding fails once it has allocated `limit` bytes, because a few bytes can stand for very many.
+    /// Decoding fails once it has allocated `limit` bytes, because a short input can expand to a huge value.
     pub fn new(source: &'a mut dyn Read, limit: u64) -> Input<'a> {
         Input {
             source,
@@ -48,7 +48,8 @@ impl<'a> Input<'a> {
         self.offset
     }
 
-    /// Above the limit if decoding has failed for that.
+    /// The bytes that decoding has allocated. The number exceeds the limit if decoding has failed because of
+    /// it.
     pub fn spent(&self) -> u64 {
         self.spent
     }
@@ -140,12 +141,13 @@ impl<'a> Input<'a> {
         Ok(number.to_string().into_bytes())
     }
 
-    /// Reads a count, and so many strings.
+    /// Reads a count, and then that many strings.
     pub(super) fn strings(&mut self) -> Decoded<Rc<[Vec<u8>]>> {
         (0..self.length()?).map(|_| self.string()).collect()
     }
 
-    /// Reads the checksum of all bytes so far. Redis writes 0 with `rdbchecksum no`.
+    /// Reads and verifies the checksum of all bytes so far. It also accepts 0, which Redis writes with
+    /// `rdbchecksum no`.
     pub(super) fn check(&mut self) -> Decoded<()> {
         let (expected, mismatch) = (
             self.checksum.clone().finalize(),

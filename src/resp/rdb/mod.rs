@@ -26,7 +26,7 @@ pub static CRC: crc::Crc<u64, crc::Table<16>> = crc::Crc::<u64, crc::Table<16>>:
 /// The id of the module type `ReJSON-RL`, without its version in the low 10 bits.
 const JSON_MODULE: u64 = 0x45e2_5238_df91_2c00;
 
-/// The first byte of a value, or of another part of a file.
+/// The first byte of a value, or of any other record in a file.
 mod code {
     pub const STRING: u8 = 0;
     pub const LIST: u8 = 1;
@@ -73,7 +73,7 @@ mod code {
     pub const END: u8 = 255;
 }
 
-/// Valkey counts from here.
+/// The first of Valkey's own RDB version numbers.
 const VALKEY_VERSION: u16 = 80;
 
 fn is_known_version(version: u16, level: u64) -> bool {
@@ -115,7 +115,7 @@ impl Collection {
         }
     }
 
-    /// The words of one element.
+    /// The number of strings in one element.
     pub fn width(self) -> usize {
         if matches!(self, Collection::List | Collection::Set) { 1 } else { 2 }
     }
@@ -132,15 +132,17 @@ pub enum Piece {
     ExpiringFields(Vec<ExpiringField>),
     /// Entries of a stream, by rising id.
     Entries(Vec<Entry>),
-    /// Follows the last entries.
+    /// The counters of a stream. They follow its last entries.
     Counters(Counters),
-    /// A group alone, and then with each consumer. A consumer with many pending entries comes several times.
+    /// A consumer group. It comes first alone, and then once with each consumer. A consumer with many pending
+    /// entries comes several times.
     Group(Group, Option<Consumer>),
-    /// Describes something that no other piece can hold.
+    /// A description of data that was skipped because no other variant can hold it.
     Omitted(String),
 }
 
-/// Redis's latest deadline of a hash field, in the year 4199. A later one from Valkey is read as this.
+/// The latest expiry time that Redis allows for a hash field, in the year 4199. A later one from Valkey is
+/// clamped to this.
 pub const FIELD_DEADLINE_MAX: u64 = (1 << 46) - 1;
 
 #[derive(Clone, PartialEq, Debug)]
@@ -185,7 +187,7 @@ pub struct Pending {
 
 pub type Sink<'a> = &'a mut dyn FnMut(Piece);
 
-/// A piece ends once it has this weight.
+/// A `Piece` ends once it has this weight, which approximates its memory in bytes.
 const PIECE_WEIGHT: usize = 64 << 10;
-/// What a word weighs beside its bytes.
+/// The weight that each string adds beyond its length.
 const WORD_WEIGHT: usize = 48;

@@ -1,4 +1,5 @@
-//! The encodings that Redis stores within one string: LZF, listpacks, ziplists and sets of integers. `None` means damage.
+//! Decodes the encodings that Redis stores within one string: LZF, listpacks, ziplists and sets of integers.
+//! `None` means that the bytes are corrupt.
 
 use bytes::Buf;
 
@@ -33,7 +34,7 @@ pub(super) enum Format {
     Intset,
 }
 
-/// The elements of such a string, with integers as decimal text.
+/// Reads the elements of a listpack, ziplist or intset, with integers as decimal text.
 pub(super) struct Packed<'a> {
     format: Format,
     rest: &'a [u8],
@@ -41,7 +42,7 @@ pub(super) struct Packed<'a> {
     width: usize,
 }
 
-/// How many bytes repeat the length of a listpack's element behind it.
+/// The size of the trailer (`backlen`) that repeats the length of a listpack's element after it.
 pub(super) fn back_length_bytes(len: usize) -> usize {
     1 + [128, 16_383, 2_097_151, 268_435_455].iter().filter(|least| **least <= len).count()
 }

@@ -1,8 +1,8 @@
-//! Reads a stream. Its entries lie in listpacks:
+//! Reads a Redis stream from RDB data. Its entries are stored in listpacks, called nodes:
 //!
 //! ```text
 //! node    live entries · deleted entries · count · shared field... · 0 · entry...
-//! entry   flags · ms and sequence, less those of the node · (value... | count · (field · value)...) · the elements of this entry
+//! entry   flags · ms and sequence, relative to the node's id · (value... | count · (field · value)...) · the number of elements of this entry
 //! ```
 
 use super::input::Decoded;
@@ -19,7 +19,7 @@ fn id(ms: u64, sequence: u64) -> u128 {
     u128::from(ms) << 64 | u128::from(sequence)
 }
 
-/// Redis writes -1 for what it does not know.
+/// Redis writes -1 for an unknown value.
 fn known(number: u64) -> Option<u64> {
     i64::try_from(number).is_ok().then_some(number)
 }
@@ -138,7 +138,7 @@ impl Input<'_> {
         Ok(())
     }
 
-    /// Returns whether there were any.
+    /// Skips the stream's idempotent producers. Returns whether there were any.
     fn skip_producers(&mut self) -> Decoded<bool> {
         self.skip_lengths(2)?;
         let count = self.length()?;

@@ -1,4 +1,5 @@
-//! The files in `samples` were saved by the servers that they are named after, and hold the same data in small and large encodings.
+//! Tests the RDB reader and writer. The files in `samples` were saved by the servers that they are named
+//! after, and hold the same data in small and large encodings.
 
 use super::*;
 use proptest::prelude::*;
@@ -60,7 +61,7 @@ fn the_files_of_three_servers_have_the_same_data() {
 }
 
 #[test]
-fn what_no_piece_can_hold_is_named() {
+fn unsupported_data_is_reported_as_omitted() {
     for keys in SAMPLES[1..].iter().map(|sample| read(sample).unwrap()) {
         assert!(keys.contains_key("a library of functions"));
     }

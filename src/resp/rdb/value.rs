@@ -1,4 +1,4 @@
-//! Reads one value of any type but a stream.
+//! Reads one RDB value of any type but a stream, and passes it on in pieces of bounded size.
 
 use super::Collection::{self, Hash, List, Set, SortedSet};
 use super::input::Decoded;
@@ -16,7 +16,7 @@ struct Elements<'s> {
     collection: Collection,
     words: Vec<Vec<u8>>,
     expiring: Vec<ExpiringField>,
-    /// Of `words` and `expiring`.
+    /// The approximate memory of `words` and `expiring`, in bytes.
     weight: usize,
     has_lost_deadlines: bool,
     /// The deadlines of `code::HASH_EXPIRING` are relative to this one.
@@ -47,7 +47,7 @@ impl Elements<'_> {
         match deadline {
             Some(deadline) if input.now.is_some_and(|now| deadline <= now) => {}
             Some(deadline) if level::CAPACITY <= input.level => {
-                // The store keeps the name twice more.
+                // The store keeps two more copies of the name of a field that expires.
                 input.spend(2 * words[0].len())?;
                 self.reserve(&words);
                 let [name, value] = words;
@@ -95,7 +95,8 @@ impl Input<'_> {
         self.check()
     }
 
-    /// The type of a value. What modules have attached to the key may come first.
+    /// Returns the type of a value, given its first byte. Skips the metadata that modules may have attached
+    /// to the key.
     pub(super) fn kind_after(&mut self, first: u8) -> Decoded<u8> {
         if first != code::KEY_METADATA {
             return Ok(first);

@@ -1,10 +1,11 @@
-//! Writes values in their oldest encodings, which the most servers read. A server packs small values when it loads them.
+//! Writes RDB values in their oldest encodings, which the widest range of servers can read. A server packs
+//! small values when it loads them.
 
 use super::packed::back_length_bytes;
 use super::{CRC, Collection, Consumer, Counters, Entry, Group, JSON_MODULE, Key, code};
 use bytes::BufMut;
 
-/// The first bytes of a file, and the last before its checksum.
+/// The first bytes of a file. `FILE_END` is the last before its checksum.
 pub const FILE_HEADER: &[u8] = b"REDIS0010";
 pub const FILE_END: &[u8] = &[code::END];
 /// A node of a stream ends once it has this size, as in Redis.
@@ -12,10 +13,11 @@ const NODE_BYTES: usize = 4096;
 
 /// An encoded value.
 pub struct Value {
-    /// The first is the type.
+    /// The first byte is the type.
     bytes: Vec<u8>,
-    /// A listpack has an element of 2^14 - 1 or 2^21 - 1 bytes. Redis 8.8.0 and Valkey 9.1.0 expect a shorter trailer after it than earlier
-    /// releases do, and each crashes on the other's form. No other encoding holds such a string.
+    /// Whether a listpack has an element of 2^14 - 1 or 2^21 - 1 bytes. Redis 8.8.0 and Valkey 9.1.0 expect a
+    /// shorter trailer after such an element than earlier releases do, and each crashes on the other's form.
+    /// No other encoding can hold such a string.
     pub has_ambiguous_trailer: bool,
 }
 
@@ -24,7 +26,7 @@ impl Value {
         Value { bytes, has_ambiguous_trailer: false }
     }
 
-    /// Continues another value, so it has no type.
+    /// An empty continuation of another value. It has no type byte.
     pub fn part() -> Value {
         Value::new(Vec::new())
     }
@@ -49,7 +51,7 @@ impl Value {
         value
     }
 
-    /// In version 3 of RedisJSON's type: one string.
+    /// A JSON document in version 3 of RedisJSON's encoding, which is one string.
     pub fn json(text: &[u8]) -> Value {
         let mut value = Value::new(vec![code::MODULE]);
         value.lengths([JSON_MODULE | 3, 5]);
@@ -58,7 +60,7 @@ impl Value {
         value
     }
 
-    /// The caller adds `len` elements. A score follows its member.
+    /// Begins a collection. The caller then adds `len` elements. A score follows its member.
     pub fn collection(collection: Collection, len: usize) -> Value {
         let mut value = Value::new(vec![match collection {
             Collection::List => code::LIST,
@@ -79,7 +81,7 @@ impl Value {
         value
     }
 
-    /// `delay` counts from the hash's earliest deadline.
+    /// Writes a field's expiry time, as the `delay` after the hash's earliest one.
     pub fn field_deadline(&mut self, delay: Option<u64>) {
         self.lengths([delay.map_or(0, |delay| delay + 1)]);
     }
@@ -112,7 +114,7 @@ impl Value {
         self.lengths([(id >> 64) as u64, id as u64]);
     }
 
-    /// With `has_activity` it keeps `Consumer::active_at`, and needs Redis 7.2.
+    /// Encodes a whole stream. With `has_activity`, it includes `Consumer::active_at` and needs Redis 7.2.
     pub fn stream(
         entries: &mut dyn Iterator<Item = Entry>,
         counters: Counters,
@@ -128,7 +130,7 @@ impl Value {
         value
     }
 
-    /// The caller adds that many `stream_nodes`, and the `stream_tail`.
+    /// Begins a stream. The caller then adds `nodes` nodes with `stream_nodes`, and calls `stream_tail`.
     pub fn stream_header(nodes: u64, has_activity: bool) -> Value {
         let mut value =
             Value::new(vec![if has_activity { code::STREAM_ACTIVITY } else { code::STREAM_COUNTERS }]);
@@ -136,7 +138,8 @@ impl Value {
         value
     }
 
-    /// Adds nodes until it has `bytes`, and returns their number.
+    /// Adds nodes until the value is at least `bytes` long or the entries run out. Returns the number of
+    /// nodes.
     pub fn stream_nodes(&mut self, entries: &mut dyn Iterator<Item = Entry>, bytes: usize) -> u64 {
         let mut count = 0;
         while !self.has(bytes)
@@ -158,7 +161,8 @@ impl Value {
         count
     }
 
-    /// `len` is the number of entries, and `first` the id of the first.
+    /// Ends a stream with its counters and consumer groups. `len` is the number of entries, and `first` is
+    /// the id of the first entry.
     pub fn stream_tail(
         &mut self,
         (len, first): (u64, u128),
@@ -195,7 +199,7 @@ impl Value {
         }
     }
 
-    /// The reply to `DUMP`, with the lowest version that has its type.
+    /// The reply to `DUMP`, marked with the lowest RDB version that has the value's type.
     pub fn payload(self) -> Vec<u8> {
         let mut bytes = self.bytes;
         bytes.put_u16_le(match bytes[0] {
@@ -208,7 +212,7 @@ impl Value {
         bytes
     }
 
-    /// The bytes of a key in a file.
+    /// Encodes the key and this value as a record of an RDB file.
     pub fn record(mut self, key: &Key) -> Vec<u8> {
         let mut header = Value::new(vec![code::DATABASE]);
         header.lengths([key.database]);

@@ -1,8 +1,10 @@
-//! The authentication role: opens what came in, seals what goes out.
+//! Authenticates the frames that peers exchange. A *frame* is a batch of messages under one MAC, and a *link*
+//! is one connection to a peer.
 //!
-//! Two agents, because one for both directions would close a cycle of rings: [`Open`] stands between the network and the replica,
-//! [`Seal`] between the replica and the network. Both learn of links from the network's receiver and hold the keys of one life of
-//! each link. Where that is not the replica's core, a [`SignatureVerifier`] checks signatures there too.
+//! There are two agents, because a single one for both directions would create a cycle of queues. [`Open`]
+//! verifies incoming frames on their way to the replica, and [`Seal`] authenticates outgoing frames on their
+//! way to the network. Both learn of links from the network's receiver, and hold each link's session keys. If
+//! they run on another CPU core than the replica, a [`SignatureVerifier`] checks signatures there too.
 
 pub(crate) mod open;
 pub mod seal;
@@ -13,5 +15,5 @@ pub use open::Open;
 pub use seal::Seal;
 pub use verifier::SignatureVerifier;
 
-/// Places in tables by peer: the ids of nodes and native clients are below it.
+/// The size of tables that are indexed by peer. The ids of nodes and native clients are below it.
 const PEERS_MAX: usize = 1 + quorate_core::limits::NODES_MAX + quorate_core::limits::CLIENTS_MAX;

@@ -1,4 +1,4 @@
-//! [`Open`]: checks the frames that came in and hands their messages to the replica.
+//! [`Open`]: the agent that verifies ("opens") incoming frames and hands their messages to the replica. A *frame* is a batch of messages under one MAC, and a *link* is one connection to a peer.
 
 use super::{PEERS_MAX, SignatureVerifier};
 use crate::io::agent::FULL_PAUSE;
@@ -15,14 +15,16 @@ use quorate_core::wire::hop::{Incoming, LinkId, PeerCounters};
 use quorate_core::wire::opener::Opener;
 use std::collections::BTreeMap;
 
-/// Bytes of frames that one turn opens: hashing them takes about a tenth of a millisecond.
+/// The maximum bytes of frames that one turn opens. Hashing them takes about a tenth of a millisecond.
 const TURN_BYTES_MAX: usize = 1 << 20;
-/// Frames that one turn opens.
+/// The maximum number of frames that one turn opens.
 const TURN_FRAMES_MAX: usize = 256;
-/// Signatures after which a turn ends: half a millisecond, in which the replica has got what is checked.
+/// A turn ends after this many signatures, or about half a millisecond, so that the replica gets the verified
+/// messages soon.
 const TURN_SIGNATURES_MAX: usize = 16;
 
-/// Opens frames. A link that brings one that does not open is given up: its number `refused` tells the receiver.
+/// Opens frames. A link that delivers an invalid frame is abandoned, and the shared counter `refused` tells
+/// the receiver to close it.
 pub struct Open {
     incoming: Consumer<Incoming>,
     out: Producer<Opened>,
@@ -30,17 +32,19 @@ pub struct Open {
     load: Load,
     peer_counters: BTreeMap<NodeId, PeerCounters>,
     links: [Option<Link>; PEERS_MAX],
-    /// Checks signatures, where this is not the replica's core.
+    /// Verifies signatures, if this agent runs on another CPU core than the replica.
     verifier: Option<SignatureVerifier>,
-    /// The cores' expensive computations and the ring for their results, where this is not the replica's core.
+    /// The consensus cores' expensive computations and the ring for their results, if this agent runs on
+    /// another CPU core than the replica.
     tasks: Option<(Consumer<Task>, Producer<Task>)>,
-    /// The number of them that have run.
+    /// The number of those computations that have run.
     computed: u64,
-    /// Messages of one frame that found no room, or no time. While there are any, no frame is taken: the receiver stops reading in turn.
+    /// The messages of one frame that did not fit into `out` or into the turn. While there are any, no frame
+    /// is taken, so the receiver eventually stops reading too.
     waiting: Vec<Opened>,
-    /// Of that frame. Its bodies share its memory.
+    /// The size of that frame, whose memory its bodies share.
     frame_bytes: usize,
-    /// Whoever makes room for it may not wake this agent.
+    /// When to retry. The consumer that frees space in `out` may not wake this agent.
     again_at: Option<Instant>,
     counters: Counters,
 }
@@ -50,27 +54,27 @@ struct Link {
     opener: Opener,
 }
 
-/// What has been done so far.
+/// The agent's statistics.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
 pub struct Counters {
     /// Frames opened.
     pub frames: u64,
     /// The total size of those frames, in bytes.
     pub bytes: u64,
-    /// Messages handed on.
+    /// Messages handed to the replica.
     pub messages: u64,
-    /// Signatures in them that were found to hold.
+    /// Valid signatures in those messages.
     pub signatures: u64,
-    /// Frames whose tag did not hold.
+    /// Frames with an invalid MAC.
     pub forged: u64,
     /// Frames that were repeated, missing or reordered.
     pub disordered: u64,
-    /// Frames that were malformed although authentic, or no frames at all.
+    /// Frames that were authentic but malformed, and data that was no frame at all.
     pub malformed: u64,
 }
 
 impl Open {
-    /// An agent between the receiver and the replica.
+    /// Creates the agent between the network's receiver and the replica.
     pub fn new(
         incoming: Consumer<Incoming>,
         out: Producer<Opened>,
@@ -98,13 +102,12 @@ impl Open {
         self.verifier = verifier;
         self
     }
-    /// Also runs the tasks of the replica's cores, in order.
+    /// Also runs the tasks of the replica's consensus cores, in order.
     #[must_use]
     pub fn computing(mut self, tasks: Consumer<Task>, results: Producer<Task>) -> Open {
         self.tasks = Some((tasks, results));
         self
     }
-    /// What has been done so far.
     pub fn counters(&self) -> Counters {
         self.counters
     }
@@ -146,7 +149,7 @@ impl Open {
 
     fn open(&mut self, peer: NodeId, link: LinkId, frame: Bytes) {
         let known = self.links[usize::from(peer.0)].as_mut().filter(|known| known.id == link);
-        // Frames behind one that did not open come from a link that has been given up.
+        // Drop the frames that follow an invalid one, because their link has been abandoned.
         let Some(known) = known else { return };
         match known.opener.open(frame, &mut self.waiting) {
             Ok(header) => {
@@ -174,13 +177,14 @@ impl Open {
             *place = None;
         }
     }
-    /// Hands on what waits, oldest last in the vector, while this turn has looked at few `signatures`.
+    /// Hands the waiting messages to the replica until the turn's limit on `signatures` is reached. The
+    /// oldest is last in the vector.
     fn flush(&mut self, signatures: &mut usize) -> usize {
         let mut done = 0;
         while *signatures < TURN_SIGNATURES_MAX
             && let Some(mut message) = self.waiting.pop()
         {
-            // What finds no room is judged when it does.
+            // Verify a message only once there is space for it.
             if let Some(verifier) = self.verifier.as_mut().filter(|_| self.out.space() != 0) {
                 *signatures += verifier.verify(&mut message);
                 self.counters.signatures += message.checks.len() as u64;
@@ -301,9 +305,9 @@ mod tests {
         assert_eq!(rig.open.counters().messages, 18);
     }
 
-    /// A turn ends when it has looked at many, and what finds no room is not looked at before it does.
+    /// A turn ends after many signatures, and a message is not verified before there is space for it.
     #[test]
-    fn signatures_are_looked_at_once_and_a_few_a_turn() {
+    fn signatures_are_verified_once_and_a_few_per_turn() {
         let mut rig = rig(64);
         rig.open.verifier = Some(verifier());
         let request = pbft::Message::Request { batch: batch(ORIGIN, &key(2)) }.into();
@@ -325,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_that_does_not_open_ends_its_link_and_what_comes_behind_it_is_not_read() {
+    fn an_invalid_frame_closes_its_link_and_later_frames_are_dropped() {
         let mut rig = rig(64);
         let (good, bad, behind) = (rig.frame(0..1), rig.frame(1..2), rig.frame(2..3));
         rig.bring(good);
@@ -352,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_of_an_older_life_of_the_link_are_dropped() {
+    fn frames_of_an_earlier_connection_are_dropped() {
         let mut rig = rig(64);
         let old = rig.frame(0..1);
         rig.rx.push(Incoming::Up { peer: PEER, link: LinkId(8), keys: keys() }).expect("room");

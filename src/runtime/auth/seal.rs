@@ -1,11 +1,13 @@
-//! [`Seal`]: gathers what the replica says, one frame a turn for each peer and lane, and hands the frames to the sender.
+//! [`Seal`]: the agent that packs the replica's outgoing messages into authenticated frames, and hands them to the network's sender. It makes one frame per turn for each peer and priority. A *link* is one connection to a peer.
 //!
-//! It is the only place where something for a peer is dropped: behind it each frame is counted, and a gap would end the link. So it
-//! bounds what waits for a peer (`queue_bytes_max`), by the bytes that it has sealed and those that have left. After a drop the
-//! peer's number `lost` rises as soon as half of the queue is free again: telling it earlier would only fill the queue anew.
+//! This is the only place where messages for a peer are dropped. After it, every frame is numbered, and a gap
+//! would close the link. So it bounds the queue for each peer (`queue_bytes_max`), which is the bytes sealed
+//! minus the bytes sent. After a drop, the peer's shared counter `lost` is incremented as soon as half of the
+//! queue is free again. Reporting it earlier would only make the replica refill the queue.
 //!
-//! The groups of a shard share the queue by a dynamic threshold (Choudhury and Hahne, 1998): the less a group has waiting, the further it
-//! may exceed the limit, by up to a quarter. A group that fills the queue alone stops at the limit, and leaves space for the others.
+//! The groups of a shard share the queue by a dynamic threshold (Choudhury and Hahne, 1998): the less a group
+//! has waiting, the further it may exceed the limit, by up to a quarter. A group that fills the queue alone
+//! stops at the limit, and leaves space for the others.
 //!
 //! A reply that exceeds a frame waits outside the queue, and enters it in parts as the link drains.
 
@@ -26,57 +28,59 @@ use quorate_core::wire::sealer::{NotTaken, Sealer};
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Messages that one turn takes.
+/// The maximum number of messages that one turn takes.
 const TURN_MESSAGES_MAX: usize = 1024;
-/// Bytes that the urgent lane may use beyond the queue's limit: no data can starve heartbeats and votes.
+/// The bytes that urgent messages may use beyond the queue's limit, so that bulk data cannot starve
+/// heartbeats and votes.
 const URGENT_BYTES_MORE: u64 = 64 << 10;
-/// The replies that may wait outside a link's queue, and their bytes, which one reply may exceed.
+/// The limits on the number and bytes of the replies that are held outside a link's queue. One reply may
+/// exceed the byte limit.
 const HELD_MAX: usize = 1024;
 const HELD_BYTES_MAX: usize = 2 * BATCH_REPLIES_MAX;
-/// They enter the queue while it holds less than this, or than a quarter of its limit.
+/// Held replies enter the queue while it has fewer bytes than this, and less than a quarter of its limit.
 const HELD_WINDOW_BYTES: usize = 8 * PART_BYTES;
-/// A sender on another core does not wake this agent when the queue drains.
+/// How often to poll while replies are held. A sender on another CPU core does not wake this agent when the
+/// queue drains.
 const HELD_POLL: Duration = Duration::from_millis(1);
 
-/// What an operator may choose.
+/// The agent's settings.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
-    /// This node's id.
     pub node: NodeId,
-    /// Most bytes that wait for one peer. Costs as much memory for each slow peer.
+    /// The maximum bytes that wait for one peer. Costs that much memory for each slow peer.
     pub queue_bytes_max: usize,
-    /// A link over which nothing was said for this long says that this node lives. A peer that hears nothing for several of
-    /// these gives the link up.
+    /// A link that has been idle for this long gets a keep-alive frame. A peer that receives nothing for
+    /// several such intervals closes the link.
     pub keep_alive: Duration,
 }
 
-/// When the keys of a link are renewed. Each direction and lane counts separately.
+/// When the keys of a link are renewed. Each direction and priority counts separately.
 #[derive(Clone, Copy, Debug)]
 pub struct Renewal {
-    /// The age of the keys. On an idle link it is checked with each keep-alive.
+    /// The maximum age of the keys. On an idle link it is checked with each keep-alive.
     pub after: Duration,
-    /// The bytes that they have protected.
+    /// The maximum bytes that they may protect.
     pub bytes: u64,
 }
 
 /// The agent that packs outgoing messages into authenticated frames.
 pub struct Seal {
     settings: Settings,
-    /// From the replica, and from the store.
+    /// The messages from the replica, and those from the store.
     outgoing: [Consumer<Outgoing>; 2],
     links: Consumer<SealLink>,
     out: Producer<SealedFrame>,
-    /// What flows back, for everybody to whom there may ever be a link.
+    /// The shared counters that carry feedback about each possible peer.
     peer_counters: BTreeMap<NodeId, PeerCounters>,
-    /// To whom there is a link, or was. Rising by id.
+    /// The peers that have or had a link, in ascending order of id.
     peers: Vec<Peer>,
-    /// Where somebody stands in `peers`, by the id.
+    /// Each peer's index in `peers`, by id.
     places: [Option<u8>; PEERS_MAX],
-    /// Something waits for room, so the next turn has work although nothing may have come.
+    /// Something is waiting for space, so the next turn has work even without new input.
     unfinished: bool,
     /// Whether some link may hold replies.
     has_held: bool,
-    /// When the next link is to be kept alive, or earlier.
+    /// When the next keep-alive is due, or an earlier time.
     due: Option<Instant>,
     counters: Counters,
     shared: SharedBodies,
@@ -89,11 +93,11 @@ struct Peer {
     link: Option<Link>,
     /// Bytes handed to the sender, over all links. Invariant: at least `peer_counters.left`.
     sealed_bytes: u64,
-    /// Something was dropped since `lost` rose last.
+    /// A message was dropped since `lost` was last incremented.
     dropping: bool,
     /// `None` while only group 1 has sent to this peer.
     shares: Option<Shares>,
-    /// The number of times that a lane's keys were renewed, over all links.
+    /// How often keys were renewed, over all links and priorities.
     renewals: u64,
 }
 
@@ -101,10 +105,11 @@ struct Link {
     id: LinkId,
     sealer: Sealer,
     spoke: Instant,
-    /// What is left of the keys of each lane.
+    /// The remaining lifetime of each priority's keys.
     budgets: [KeyBudget; 2],
     renewal: Renewal,
-    /// Long replies and the later ones of their groups, each with the number of its bytes that were queued.
+    /// Long replies and the later replies of their groups, each with the number of its bytes that have been
+    /// queued.
     held: VecDeque<(GroupId, Reply, usize)>,
 }
 
@@ -122,7 +127,7 @@ impl Renewal {
     }
 }
 
-/// What has been done so far.
+/// The agent's statistics.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
 pub struct Counters {
     /// Frames sealed.
@@ -140,7 +145,7 @@ pub struct Counters {
 }
 
 impl Seal {
-    /// An agent between replica and store and the sender.
+    /// Creates the agent that connects the replica and the store to the network's sender.
     pub fn new(
         settings: Settings,
         outgoing: [Consumer<Outgoing>; 2],
@@ -172,7 +177,6 @@ impl Seal {
     pub fn renewing(self, renewal: Renewal) -> Seal {
         Seal { renewal, ..self }
     }
-    /// What has been done so far.
     pub fn counters(&self) -> Counters {
         self.counters
     }
@@ -225,7 +229,8 @@ impl Seal {
         done
     }
 
-    /// Where a peer stands: members come while this node runs.
+    /// Returns a peer's index in `peers`, adding it if necessary, because members can join while this node
+    /// runs.
     fn place_of(&mut self, id: NodeId) -> Option<usize> {
         if let Some(place) = self.places[usize::from(id.0)] {
             return Some(place.into());
@@ -250,7 +255,8 @@ impl Seal {
         Some(place)
     }
 
-    /// Takes a reply that needs parts, or must not overtake one: the receiver would give the earlier batch up.
+    /// Holds a reply that must be sent in parts, or that must not overtake such a reply, because the receiver
+    /// would then abandon the earlier batch. Returns whether the reply was consumed.
     fn hold(&mut self, &Outgoing { to, group, .. }: &Outgoing, reply: &Reply) -> bool {
         let is_long = FORWARDED_REPLIES_MAX < reply.body.len() && !is_client(to);
         let place =
@@ -320,7 +326,7 @@ impl Seal {
         // A heartbeat stays behind its own group's entries only.
         let bulk_waits =
             share.map_or(0 < waiting || 0 < link.sealer.waiting(Priority::Bulk), |share| 0 < share);
-        if bulk_waits && Priority::keeps_its_place(&outgoing.message) {
+        if bulk_waits && Priority::must_follow_bulk(&outgoing.message) {
             priority = Priority::Bulk;
         }
         let limit = self.settings.queue_bytes_max as u64;
@@ -352,7 +358,7 @@ impl Seal {
         }
     }
 
-    /// Seals what was gathered, keeps quiet links alive, tells of what was lost.
+    /// Seals the gathered messages, sends keep-alives on idle links, and reports drops.
     fn hand_over(&mut self, now: Instant) -> usize {
         let (mut done, mut due, mut unfinished) = (0, None, false);
         for peer in &mut self.peers {
@@ -379,7 +385,8 @@ impl Seal {
     }
 }
 
-/// Seals a lane's frame and hands it over. There is room: whoever calls has looked.
+/// Seals the frame of one priority and hands it to the sender. The caller must have checked that `out` has
+/// space.
 fn seal(
     peer: &mut Peer,
     priority: Priority,
@@ -412,7 +419,7 @@ impl Peer {
         let budget = self.link.as_ref().map(|link| link.budgets[priority as usize]);
         budget.is_some_and(|left| left.bytes == 0 || left.until <= now)
     }
-    /// Bytes that were sealed and have not left.
+    /// The bytes that were sealed but not yet sent.
     fn waiting_bytes(&self) -> u64 {
         self.sealed_bytes.saturating_sub(self.peer_counters.left.get())
     }
@@ -428,11 +435,12 @@ impl Peer {
         let (end, left) = (self.queued_up_to(), self.peer_counters.left.get());
         let shares =
             self.shares.get_or_insert_with(|| Shares::after_first_group(end, end.saturating_sub(left)));
-        // Messages that were not sealed when a link ended never leave.
+        // Messages that were not sealed when a link closed are never sent.
         shares.release(if end <= left { u64::MAX } else { left });
         Some(shares.of(group))
     }
-    /// Whether there was something to tell: the replica, which works before this agent, must look again.
+    /// Increments `lost` if a drop is due to be reported, and returns whether it did. The replica runs before
+    /// this agent, and so needs another pass to see it.
     fn tell_lost(&mut self, queue_bytes_max: usize) -> bool {
         let tells = self.dropping && self.waiting_bytes() <= queue_bytes_max as u64 / 2;
         if tells {
@@ -566,7 +574,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_turn_says_shares_one_frame_a_peer_and_lane() {
+    fn a_turns_messages_share_one_frame_per_peer_and_priority() {
         let mut rig = rig(16);
         for term in 0..10 {
             rig.say(PEERS[0], urgent(term));
@@ -583,7 +591,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sealed_opens_with_the_keys_of_the_link_and_counters_start_anew_with_it() {
+    fn sealed_frames_open_with_the_links_keys_and_a_new_link_restarts_the_counters() {
         let mut rig = rig(16);
         for link in 2..4 {
             rig.rx.push(SealLink::Up { peer: PEERS[0], link: LinkId(link), keys: keys() }).expect("room");
@@ -601,8 +609,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_peer_is_cut_off_at_its_limit_while_others_and_heartbeats_pass_and_lost_rises_once_there_is_room()
-     {
+    fn a_full_queue_drops_only_that_peers_bulk_data_and_reports_the_loss_once_there_is_space() {
         let mut rig = rig(64);
         let mut sealed = 0;
         for _ in 0..20 {
@@ -610,7 +617,7 @@ mod tests {
             rig.say(PEERS[1], bulk(10_000));
             rig.seal.turn(Instant::ZERO);
             while let Some(frame) = rig.tx.pop() {
-                // The second peer takes what it gets, the first nothing.
+                // The second peer drains its queue, and the first does not.
                 if frame.peer == PEERS[1] {
                     rig.peer_counters[&PEERS[1]].left.add(frame.sealed.bytes as u64);
                 } else {
@@ -625,7 +632,7 @@ mod tests {
         assert_eq!(rig.frames(), [(PEERS[0], Priority::Urgent, 1)]);
         assert_eq!(rig.peer_counters[&PEERS[0]].lost.get(), 0, "there is no room to say anything again");
         rig.peer_counters[&PEERS[0]].left.add(sealed / 2 + 10_000);
-        // The replica works before this agent: it has to look again.
+        // The replica runs before this agent, so the turn must count as work to give it another pass.
         assert_eq!((rig.seal.turn(Instant::ZERO), rig.seal.turn(Instant::ZERO)), (1, 0));
         assert_eq!(rig.peer_counters[&PEERS[0]].lost.get(), 1);
         assert_eq!(rig.peer_counters[&PEERS[1]].lost.get(), 0);
@@ -720,7 +727,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quiet_link_says_that_this_node_lives_and_a_link_that_is_gone_says_nothing() {
+    fn an_idle_link_gets_keep_alives_and_a_closed_link_gets_none() {
         let mut rig = rig(16);
         rig.seal.turn(Instant::ZERO);
         assert_eq!(rig.frames(), []);

@@ -1,4 +1,4 @@
-//! [`Shares`]: how many of the bytes that wait for one peer belong to each group.
+//! [`Shares`]: counts how many of the bytes queued for one peer belong to each consensus group.
 
 use quorate_core::base::{GROUP_ONE, GroupId, SortedMap};
 use std::collections::VecDeque;
@@ -14,7 +14,8 @@ pub(super) struct Shares {
 }
 
 impl Shares {
-    /// The shares at the moment when a second group first sends: the `waiting` bytes up to `end` are group 1's.
+    /// The shares at the moment when a second group first sends. The `waiting` bytes up to `end` are group
+    /// 1's.
     pub fn after_first_group(end: u64, waiting: u64) -> Shares {
         let mut shares = Shares::default();
         shares.add(GROUP_ONE, end, waiting);
@@ -26,7 +27,7 @@ impl Shares {
         self.groups.get(&group).copied().unwrap_or(0)
     }
 
-    /// `bytes` of `group` were queued, up to the position `end`.
+    /// Records that `bytes` of `group` were queued, up to the position `end`.
     pub fn add(&mut self, group: GroupId, end: u64, bytes: u64) {
         if 0 < bytes {
             self.runs.push_back((end, group, bytes));
@@ -34,7 +35,7 @@ impl Shares {
         }
     }
 
-    /// Everything up to the position `left` has been sent or discarded.
+    /// Records that everything up to the position `left` has been sent or discarded.
     pub fn release(&mut self, left: u64) {
         while let Some(&(end, group, bytes)) = self.runs.front()
             && end <= left

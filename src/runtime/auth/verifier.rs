@@ -1,8 +1,10 @@
-//! [`SignatureVerifier`]: checks signatures before the replica sees them, where authentication has a core of its own.
+//! [`SignatureVerifier`]: verifies signatures before the replica sees them, if authentication has a CPU core of its own.
 //!
-//! It looks at what is paid for with each batch: who signed it. What holds is noted beside the message ([`Check`](quorate_core::crypto::Check)),
-//! with the key by which it does. The replica takes a note for its own look if that is the key that counts for it, and looks for itself
-//! otherwise: its verdicts are the same with a judge and without. What does not hold is noted nowhere, and the replica finds the fault.
+//! It verifies the signatures that every batch costs, which are those of the batches' submitters. Each valid
+//! signature is noted beside the message ([`Check`](quorate_core::crypto::Check)), together with the key that
+//! was used. The replica skips its own verification only if that is the signer's current key. So it reaches
+//! the same results with and without this verifier. An invalid signature is not noted, and the replica
+//! detects the fault itself.
 
 use quorate_catalog::{Class, Placement};
 use quorate_consensus::registry;
@@ -12,38 +14,39 @@ use quorate_core::wire::Opened;
 use quorate_core::wire::current_membership::SharedMembership;
 use std::sync::Arc;
 
-/// Whoever brings a signature that does not hold has so many of its next messages looked at by the replica alone, which for a while takes
-/// nothing of it either: to send such costs less than to look at them.
-const UNSEEN: u32 = 256;
-/// The number of classes whose keys are kept. The cache starts anew when it is full, which also forgets dropped classes.
+/// After an invalid signature, this many of the sender's next messages are left to the replica, which also
+/// ignores the sender's batches for a while. Sending forged signatures costs less than verifying them.
+const SKIPPED_MESSAGES: u32 = 256;
+/// The maximum number of classes whose keys are cached. The cache is cleared when it is full, which also
+/// forgets dropped classes.
 const CLASSES_MAX: usize = 256;
 
-/// Finds the class of a group with its placement, and its leader, if its messages have signatures.
+/// Finds a group's class, placement and leader, if the group's messages have signatures.
 pub type FindGroup = Box<dyn FnMut(GroupId) -> Option<(Placed, NodeId)> + Send>;
 /// A class and its placement.
 pub type Placed = (Arc<Class>, Arc<Placement>);
 
-/// Checks by the keys of the present epoch.
+/// Verifies signatures with the keys of the current epoch.
 pub struct SignatureVerifier {
     membership: SharedMembership,
-    /// Changes of the roster that `keys` has followed.
+    /// The version of the current membership that `keys` reflects.
     seen: u64,
     keys: Keyring,
-    /// Who leads, as the replica sees it.
+    /// The leader, as the replica sees it.
     leader: SharedCounter,
-    /// How many messages of each are not looked at here.
-    unseen: SortedMap<NodeId, u32>,
-    /// Without it there is only group 1.
+    /// For each sender, how many more messages are passed on without verification.
+    skipped: SortedMap<NodeId, u32>,
+    /// Without this, only group 1 exists.
     find_group: Option<FindGroup>,
     /// The keys of classes, by their first group and their epoch.
     classes: SortedMap<(GroupId, u64), Keyring>,
 }
 
 impl SignatureVerifier {
-    /// Learns of the keys from the roster.
+    /// Creates a verifier that follows the keys in `membership`.
     pub fn new(membership: SharedMembership, leader: SharedCounter) -> SignatureVerifier {
-        let (keys, unseen, classes) = (Keyring::checking([]), SortedMap::new(), SortedMap::new());
-        SignatureVerifier { membership, seen: 0, keys, leader, unseen, find_group: None, classes }
+        let (keys, skipped, classes) = (Keyring::checking([]), SortedMap::new(), SortedMap::new());
+        SignatureVerifier { membership, seen: 0, keys, leader, skipped, find_group: None, classes }
     }
 
     /// Checks the signatures of the groups that `find_group` finds, and of no others.
@@ -52,8 +55,8 @@ impl SignatureVerifier {
         SignatureVerifier { find_group: Some(find_group), ..self }
     }
 
-    /// Notes what holds, up to the first signature that does not: whoever sent that shall not have more of them looked at. Gives back how
-    /// many there are.
+    /// Notes the valid signatures up to the first invalid one, after which the sender's messages are skipped
+    /// for a while. Returns the number of signatures in the message.
     pub(crate) fn verify(&mut self, opened: &mut Opened) -> usize {
         let group = quorate_catalog::switch::untagged(opened.group);
         let found = match &mut self.find_group {
@@ -61,20 +64,20 @@ impl SignatureVerifier {
             None => (opened.group == GROUP_ONE).then(|| (None, NodeId(self.leader.get() as u8))),
         };
         let Some((class, leader)) = found else { return 0 };
-        // Group 1 changes its members, so its keys are the roster's.
+        // Group 1's keys come from the cluster's current membership, not from the catalog.
         let class = class.filter(|_| opened.group != GROUP_ONE);
         let signed = registry::signatures(group, &opened.message, opened.from == leader);
-        if signed.is_empty() || self.is_unseen(opened.from) {
+        if signed.is_empty() || self.skips(opened.from) {
             return 0;
         }
         opened.checks = self.keys_of(class.as_ref()).check(&signed);
         if opened.checks.len() < signed.len() {
-            self.unseen.insert(opened.from, UNSEEN);
+            self.skipped.insert(opened.from, SKIPPED_MESSAGES);
         }
         signed.len()
     }
-    fn is_unseen(&mut self, node: NodeId) -> bool {
-        self.unseen.get_mut(&node).filter(|left| **left != 0).map(|left| *left -= 1).is_some()
+    fn skips(&mut self, node: NodeId) -> bool {
+        self.skipped.get_mut(&node).filter(|left| **left != 0).map(|left| *left -= 1).is_some()
     }
 
     /// The keys of a class, or of group 1.
@@ -112,7 +115,7 @@ pub(super) mod tests {
     pub fn key(number: u8) -> SigningKey {
         SigningKey::from_entropy([number; 32])
     }
-    /// Members 1 and 2, whose keys have these numbers.
+    /// Members 1 and 2, with the keys that have these numbers.
     fn current(epoch: u64, keys: [u8; 2]) -> CurrentMembership {
         let member = |(id, key_number): (NodeId, u8)| Member {
             signing_key: key(key_number).public(),
@@ -133,7 +136,7 @@ pub(super) mod tests {
         batch.signature = by.sign(&pbft::signed_batch(GROUP_ONE, &batch));
         batch
     }
-    /// A pre-prepare of batches of member 2, which are signed by these keys.
+    /// A pre-prepare with batches of member 2, signed with the given keys.
     fn pre_prepare(from: NodeId, signers: &[u8]) -> Opened {
         let proposal = |(slot, signer): (u64, &u8)| {
             let Batch { origin, sequence, min_pending, body, signature, .. } = batch(ORIGIN, &key(*signer));
@@ -148,24 +151,24 @@ pub(super) mod tests {
         let message = pbft::Message::PrePrepare { view: View(0), proposals, signature: Signature::NONE };
         Opened::assumed(from, GROUP_ONE, message.into())
     }
-    /// How many signatures were looked at, and how many of them are noted.
+    /// Returns how many signatures were checked, and how many of them were noted as valid.
     fn verify_counts(verifier: &mut SignatureVerifier, mut opened: Opened) -> (usize, usize) {
         (verifier.verify(&mut opened), opened.checks.len())
     }
 
     #[test]
-    fn what_the_origins_have_signed_is_noted_up_to_what_does_not_hold() {
+    fn signatures_are_noted_up_to_the_first_invalid_one() {
         let mut verifier = verifier();
         assert_eq!(verify_counts(&mut verifier, pre_prepare(PRIMARY, &[2, 2, 2])), (3, 3));
         assert_eq!(verify_counts(&mut verifier, pre_prepare(PRIMARY, &[2, 9, 2])), (3, 1));
-        (0..UNSEEN)
+        (0..SKIPPED_MESSAGES)
             .for_each(|_| assert_eq!(verify_counts(&mut verifier, pre_prepare(PRIMARY, &[9])), (0, 0)));
         assert_eq!(verify_counts(&mut verifier, pre_prepare(PRIMARY, &[2])), (1, 1));
         assert_eq!(verify_counts(&mut verifier, pre_prepare(ORIGIN, &[2])), (0, 0), "it does not lead");
     }
 
     #[test]
-    fn batches_are_looked_at_however_they_come_unless_a_tag_stands_for_them() {
+    fn batches_are_verified_in_any_message_unless_they_have_only_macs() {
         let (mut verifier, client) = (verifier(), batch(CLIENT, &key(3)));
         let request = |batch: &Batch| pbft::Message::Request { batch: batch.clone() }.into();
         let forwarded = forward::Message::Batch { batch: client.clone(), attempt: 1 }.into();
@@ -177,7 +180,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn the_keys_of_another_epoch_count_from_when_the_roster_says_so() {
+    fn a_new_epochs_keys_apply_once_the_membership_changes() {
         let mut verifier = verifier();
         assert_eq!(verify_counts(&mut verifier, pre_prepare(PRIMARY, &[2])), (1, 1));
         verifier.membership.put(current(1, [1, 4]));
@@ -186,7 +189,7 @@ pub(super) mod tests {
             (1, 0),
             "the origin's has changed"
         );
-        verifier.unseen.clear();
+        verifier.skipped.clear();
         assert_eq!(verify_counts(&mut verifier, pre_prepare(PRIMARY, &[4])), (1, 1));
     }
 }

@@ -1,25 +1,26 @@
-//! `[adapt]`: what a node changes by itself in response to its measurements.
+//! The `[adapt]` section of the configuration: the settings that a node changes by itself in response to its
+//! measurements.
 
 use super::layers::Layers;
 use super::{ConfigError, units};
 use std::time::Duration;
 
-/// `[adapt]`
+/// The `[adapt]` section.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Adapt {
     /// Whether election and view-change timeouts follow the measurements.
     pub timeouts: bool,
-    /// The least adapted election timeout. Invariant: above twice the heartbeat interval.
+    /// The shortest adapted election timeout. Invariant: above twice the heartbeat interval.
     pub election_timeout_min: Duration,
-    /// The least adapted view-change timeout.
+    /// The shortest adapted view-change timeout.
     pub view_timeout_min: Duration,
     /// The longest adapted timeout. Invariant: with `timeouts`, at least both minimums.
     pub timeout_max: Duration,
     /// Whether leaders follow the load.
     pub leaders: bool,
-    /// Whether the forecast of the load has a trend.
+    /// Whether the load forecast includes a trend.
     pub has_trend: bool,
-    /// How long a node leads a group before it hands it on.
+    /// The minimum time for which a node leads a group before it hands it on.
     pub cooldown: Duration,
     /// Whether a non-member sends bounded and local reads to the nearest replica.
     pub reads: bool,
@@ -47,7 +48,7 @@ impl Adapt {
         protocol_window: Duration::ZERO,
     };
 
-    /// Whether any part is on.
+    /// Whether any kind of adaptation is on.
     pub fn is_on(&self) -> bool {
         self.timeouts || self.leaders || self.reads || self.protocol || self.batching != "plain"
     }
@@ -96,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn one_switch_turns_on_the_parts_and_each_can_differ() {
+    fn one_setting_enables_all_adaptations_and_each_can_be_overridden() {
         assert!(!read("").unwrap().is_on());
         let all = read("adapt = true").unwrap();
         assert!(all.timeouts && all.leaders && all.reads && all.protocol);

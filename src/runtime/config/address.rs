@@ -1,4 +1,5 @@
-//! Hosts and endpoints as people type them: lists with any usual separator, URLs, and IPv6 with or without brackets.
+//! Parses hosts and endpoints as people type them: lists with any usual separator, URLs, and IPv6 with or
+//! without brackets.
 //!
 //! Nothing here resolves a name or opens a socket.
 

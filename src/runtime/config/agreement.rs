@@ -1,4 +1,5 @@
-//! What all nodes of a group must have in common.
+//! Computes fingerprints of the settings that must be equal on all nodes. Peers compare them when they
+//! connect, and a data directory is bound to one.
 
 use super::cluster::FORMAT_VERSION;
 use super::process::Resolved;
@@ -11,9 +12,10 @@ use quorate_core::crypto::Fingerprint;
 use quorate_core::limits;
 
 impl Resolved {
-    /// The group that this node is a member of, as it began: its protocol, its first members' ids, and whose word changes them. A data
-    /// directory belongs to one group, for with another list of members its node would count other quorums over the same log. What became
-    /// of the members since is no setting: it stands in the log.
+    /// The fingerprint of the cluster as it was created: its protocol, the ids of its initial members, and
+    /// the key that authorises changes to them. A data directory is bound to it, because with another list of
+    /// members, its node would count different quorums over the same log. Later changes of members are not
+    /// settings, and are recorded in the log.
     pub fn membership(&self) -> Fingerprint {
         let mut settings = self.group.protocol.name().as_bytes().to_vec();
         settings.extend(self.cluster.members.iter().map(|member| member.id.0));
@@ -38,7 +40,8 @@ impl Resolved {
         Fingerprint::of(&settings)
     }
 
-    /// Appends what decides the group and the shard of each key. The defaults append nothing, so that older clusters keep their fingerprint.
+    /// Appends the settings that determine each key's group and shard. The defaults append nothing, so that
+    /// older clusters keep their fingerprint.
     fn put_topology(&self, out: &mut Vec<u8>) {
         let cluster = &self.cluster;
         if (cluster.initial_shards, cluster.partitions) == (1, 1) && cluster.groups.is_empty() {
@@ -62,14 +65,16 @@ impl Resolved {
         }
     }
 
-    /// Appends the settings of Byzantine-tolerant classes beside a default class with another protocol. They may be created at any time.
+    /// Appends the settings of Byzantine-tolerant classes if the default class has another protocol. Such
+    /// classes may be created at any time.
     fn put_byzantine_settings(&self, out: &mut Vec<u8>) {
         // Older clusters keep their fingerprint. None of them has `verify` without a Byzantine-tolerant default group.
         let is_verify_new = self.group.verify && !self.group.protocol.capabilities().is_byzantine();
         if self.cluster.initial_level < level::GROUPS && !is_verify_new {
             return;
         }
-        // Only the first: a protocol that a later release adds to the registry must not change the fingerprint.
+        // Use only the first Byzantine-tolerant protocol, so that one added by a later release does not
+        // change the fingerprint.
         let first_byzantine = ProtocolKind::ALL.into_iter().find(|kind| kind.capabilities().is_byzantine());
         let Some(protocol) = first_byzantine.filter(|kind| *kind != self.group.protocol) else { return };
         let inherits_quota =
@@ -84,8 +89,9 @@ impl Resolved {
         protocol.fingerprint(&settings, out);
     }
 
-    /// What two nodes must have in common to talk at all: the group, the settings by which one judges what the other says, and the
-    /// limits of what travels. Addresses and link keys are not in it, for whoever uses them checks them.
+    /// The fingerprint that two nodes must share in order to connect. It covers the cluster, the settings by
+    /// which one validates the other's messages, and the size limits of messages. Addresses and connection
+    /// keys are not included, because they are checked where they are used.
     pub fn fingerprint(&self) -> Fingerprint {
         let mut settings = self.cluster.id.0.to_vec();
         settings.extend_from_slice(&FORMAT_VERSION.to_le_bytes());
@@ -93,7 +99,8 @@ impl Resolved {
         self.group.protocol.fingerprint(&self.protocol_settings(), &mut settings);
         self.put_byzantine_settings(&mut settings);
         if self.group.protocol.capabilities().dealt_keys || !self.clients_of_classes().is_empty() {
-            // Each replica drops the batches with invalid signatures from what was decided, so all must know the same clients.
+            // Each replica drops the decided batches that have invalid signatures, so all must know the same
+            // clients.
             for client in &self.cluster.clients {
                 settings.push(client.id.0);
                 settings.extend_from_slice(&client.signing_key.0);

@@ -1,4 +1,4 @@
-//! The groups with which a cluster begins.
+//! Builds the initial catalog (the list of classes and their groups) from a node's configuration.
 
 use super::process::Resolved;
 use quorate_catalog::clients::with_client_keys;

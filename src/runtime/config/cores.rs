@@ -1,24 +1,25 @@
-//! `placement.cores`: how many threads the data plane has, or which roles each of them plays.
+//! Parses `placement.cores`: either the number of data-plane threads, or the roles of each thread.
 
 use quorate_core::base::Arrange;
 use quorate_core::limits::CORES_MAX;
 
-/// A role, and the agent that plays it. In the order in which a burst passes through them.
+/// A stage of the data plane, which one agent implements. The variants are in the order in which data passes
+/// through them.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Role {
     /// Receives from peers.
     Rx,
-    /// Checks and decodes what peers sent.
+    /// Authenticates and decodes the frames from peers.
     Open,
     /// Receives from clients.
     Take,
-    /// Hosts the protocol cores.
+    /// Runs the consensus protocols.
     Replica,
     /// Writes the log.
     Log,
-    /// Applies what is decided.
+    /// Applies decided entries.
     Store,
-    /// Encodes and tags what goes to peers.
+    /// Encodes and authenticates the frames for peers.
     Seal,
     /// Sends to peers.
     Tx,
@@ -26,14 +27,14 @@ pub enum Role {
     Reply,
 }
 
-/// They name the same sockets, so they share a thread.
+/// Roles that use the same sockets, and so must share a thread.
 const PAIRS: [[Role; 2]; 2] = [[Role::Rx, Role::Tx], [Role::Take, Role::Reply]];
 
-/// Several threads can share the work of these: each takes some of the clients, or some of the peers.
+/// Roles that several threads can share, each taking some of the clients or peers.
 const REPEATABLE: [Role; 4] = [Role::Take, Role::Reply, Role::Open, Role::Seal];
 
 impl Role {
-    /// All of them, in their order.
+    /// All roles, in pipeline order.
     pub const ALL: [Role; 9] = {
         use Role::*;
         [Rx, Open, Take, Replica, Log, Store, Seal, Tx, Reply]
@@ -60,17 +61,19 @@ impl Role {
     }
 }
 
-/// What a node is told of the threads of its data plane.
+/// The configured threads of a node's data plane.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Cores {
-    /// So many; `node::placement` says which roles each plays.
+    /// A number of threads. `node::placement` assigns their roles.
     Number(usize),
-    /// The roles of each. Those of a thread are in pipeline order, and only `take`, `reply`, `open` and `seal` may be on several.
+    /// The roles of each thread, in pipeline order. Only `take`, `reply`, `open` and `seal` may be on several
+    /// threads.
     Roles(Vec<Vec<Role>>),
 }
 
 impl Cores {
-    /// Reads `4`, or `rx take tx reply, open seal, replica store, log`: a comma between threads. Else what is wrong.
+    /// Parses `4`, or a list like `rx take tx reply, open seal, replica store, log` with a comma between
+    /// threads. The error says what is wrong.
     pub fn parse(text: &str) -> Result<Cores, String> {
         if let Ok(number) = text.parse() {
             let is_within = (1..=CORES_MAX).contains(&number);
@@ -109,7 +112,7 @@ impl Cores {
         Ok(Cores::Roles(threads))
     }
 
-    /// How many threads that is.
+    /// The number of threads.
     pub fn count(&self) -> usize {
         match self {
             Cores::Number(number) => *number,
@@ -123,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn roles_are_parted_as_written_and_stand_in_their_order() {
+    fn roles_are_split_as_written_and_sorted_in_pipeline_order() {
         use Role::*;
         assert_eq!(Cores::parse("7"), Ok(Cores::Number(7)));
         let chosen = Cores::parse("log, seal,reply  take store, open, tx replica rx").unwrap();
@@ -135,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_node_can_run_is_refused_with_the_reason() {
+    fn an_impossible_layout_is_refused_with_the_reason() {
         for (text, why) in [
             ("0", "from 1 to 64"),
             ("65", "from 1 to 64"),

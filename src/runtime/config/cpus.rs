@@ -3,7 +3,8 @@
 /// The highest CPU that `sched_setaffinity` can name with the C library's set.
 const CPU_MAX: usize = 1023;
 
-/// The CPUs in the order in which they are written, or the rule that the text breaks.
+/// Parses a list into CPUs, in the order in which they are written. The error states the rule that the text
+/// breaks.
 pub(crate) fn parse(text: &str) -> Result<Vec<usize>, String> {
     let mut cpus = Vec::new();
     for item in text.split(',').map(str::trim).filter(|item| !item.is_empty()) {

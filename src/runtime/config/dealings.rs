@@ -1,4 +1,5 @@
-//! `cluster.dealings`: the threshold keys of the classes with which a cluster begins, one dealing for each set of members.
+//! The setting `cluster.dealings`: the threshold keys of the classes with which a cluster begins. A *dealing*
+//! is one set of key shares, and there is one for each set of members.
 
 use super::ConfigError;
 use super::layers::Layers;

@@ -1,9 +1,10 @@
-//! What can be wrong with a configuration: each names the place, the value, the limit and the cure.
+//! Configuration errors. Each names where the value was set, the value, the limit that it breaks, and the
+//! remedy.
 
 use super::origin::Origin;
 use std::path::PathBuf;
 
-/// One sentence for the operator.
+/// A configuration error. Its message is one sentence for the operator.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     /// A file cannot be read.
@@ -14,7 +15,7 @@ pub enum ConfigError {
         /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// A file is no TOML.
+    /// A file is not valid TOML.
     #[error("{origin}: not valid TOML: {message}")]
     Syntax {
         /// The location of the syntax error.
@@ -22,7 +23,7 @@ pub enum ConfigError {
         /// The parser's error message.
         message: String,
     },
-    /// A key that is no setting.
+    /// A key that is not a known setting.
     #[error("{origin}: unknown key `{key}`{}", .nearest.map(|k| format!("; did you mean `{k}`?"))
         .unwrap_or_else(|| "; `quorate config show` lists all keys".into()))]
     UnknownKey {
@@ -30,13 +31,13 @@ pub enum ConfigError {
         origin: Origin,
         /// The key as it was written.
         key: String,
-        /// A key that looks like it.
+        /// The most similar known key.
         nearest: Option<&'static str>,
     },
     /// A value outside its limits or of the wrong kind.
     #[error(transparent)]
     BadValue(#[from] Box<BadValue>),
-    /// A value that has no default is lacking.
+    /// A setting without a default is not set.
     #[error("`{key}` is not set; {cure}")]
     Missing {
         /// The setting's key.
@@ -63,7 +64,7 @@ pub struct BadValue {
     pub key: String,
     /// The value as it was written.
     pub value: String,
-    /// What it has to obey.
+    /// The rule that the value breaks.
     pub limit: String,
     /// The suggested remedy.
     pub cure: String,

@@ -5,7 +5,8 @@ use super::{ConfigError, Layers, MEMBER_FILE, Origin, Resolved, knobs};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The part of a configuration that the first state of each group follows from. It has only public keys.
+/// The part of a configuration that determines the initial state of each group. Its only keys are public
+/// ones.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Genesis {
     settings: BTreeMap<String, String>,
@@ -36,7 +37,8 @@ impl Genesis {
     /// A configuration with the same groups. Only a restore uses it.
     pub fn resolve(&self) -> Result<Resolved, ConfigError> {
         const ORIGIN: &str = "the backup";
-        // A node that has rejoined shares its addresses with a first member, which only this file may do.
+        // A node that has rejoined shares its addresses with an initial member, which is allowed only in this
+        // file.
         let origin = || Origin::File { path: MEMBER_FILE.into(), line: 0 };
         let table = |texts: &BTreeMap<String, String>| {
             let keys = texts

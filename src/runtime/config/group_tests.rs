@@ -1,4 +1,5 @@
-//! Groups, partitions and shards in a configuration: what is accepted, and what nodes must agree on.
+//! Tests of classes, partitions and shards in a configuration: what is accepted, and what nodes must agree
+//! on.
 
 use super::tests::{PREAMBLE, load, member};
 use super::*;
@@ -21,7 +22,7 @@ fn old(tables: &str, flags: Flags) -> Result<Resolved, ConfigError> {
     load(&[PREAMBLE, &(1..=5).map(signing).collect::<String>(), tables].concat(), &[], flags)
 }
 
-/// The same, as `init` writes them.
+/// Five nodes, as the current `init` writes them.
 fn new(tables: &str, flags: Flags) -> Result<Resolved, ConfigError> {
     old(tables, &[&[("cluster.initial_level", "3"), ("cluster.operator", &key(9))], flags].concat())
 }

@@ -1,4 +1,5 @@
-//! `[[cluster.groups]]`: the classes of keys with which a cluster begins, besides the default class.
+//! Reads and writes the `[[cluster.groups]]` tables: the classes of keys with which a cluster begins, besides
+//! the default class.
 
 use super::cluster::Cluster;
 use super::error::Invalid;
@@ -135,7 +136,7 @@ pub fn protocol(text: &str) -> Result<ProtocolKind, Invalid> {
         .ok_or_else(|| Invalid::new(format!("the protocol must be one of {known}"), "write one of them"))
 }
 
-/// A prefix of keys.
+/// Validates a key prefix.
 pub fn prefix(text: &str) -> Result<String, Invalid> {
     let invalid = |_| {
         Invalid::new(
@@ -146,7 +147,7 @@ pub fn prefix(text: &str) -> Result<String, Invalid> {
     change::check_prefix(text).map(|()| text.into()).map_err(invalid)
 }
 
-/// Node ids, separated by commas or spaces.
+/// Parses node ids, separated by commas or spaces.
 pub fn nodes(text: &str) -> Result<NodeSet, Invalid> {
     let cure = "list each member's id once, like [1, 2, 3]";
     let mut nodes = NodeSet::default();
@@ -197,7 +198,7 @@ pub fn to_toml(definition: &Definition) -> String {
     text + &super::regions::locality_toml(locality)
 }
 
-/// A TOML basic string.
+/// Quotes `text` as a TOML basic string.
 pub fn quoted(text: &str) -> String {
     let escape = |c: char| match c {
         '"' | '\\' => format!("\\{c}"),

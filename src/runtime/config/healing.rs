@@ -1,4 +1,5 @@
-//! `[healing]`: when the cluster responds to a fault by itself, and whom it alerts.
+//! The `[healing]` section of the configuration: when the cluster responds to a fault by itself, and where it
+//! sends alerts.
 
 use super::ConfigError;
 use super::cluster::Cluster;
@@ -31,7 +32,7 @@ impl HealingMode {
     }
 }
 
-/// `[healing]`
+/// The `[healing]` section.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Healing {
     /// The mode until `quorate ctl healing mode` sets one for the cluster.

@@ -1,11 +1,12 @@
-//! The table of all settings: one row each, with its kind and limits, its default, what it does and what it costs.
+//! The table of all settings ("knobs"). Each row has a setting's type, limits and default, and says what it
+//! does and what it costs.
 
 use quorate_catalog::SLOTS;
 use quorate_consensus::ProtocolKind;
 use quorate_core::base::level;
 use quorate_core::limits;
 
-/// What values a setting takes.
+/// The type and range of a setting's values.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     /// Free text.
@@ -41,14 +42,14 @@ pub enum Kind {
     OneOf(&'static [&'static str]),
 }
 
-/// What a setting is when nobody sets it.
+/// A setting's default.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fallback {
     /// A fixed default, as it would be written in the file.
     Value(&'static str),
-    /// What these words say; computed when resolved.
+    /// A default that is computed when the configuration is resolved. The text describes it.
     Derived(&'static str),
-    /// Nothing: it has to be set.
+    /// There is no default, so the setting is required.
     Required,
 }
 
@@ -59,7 +60,7 @@ pub struct Knob {
     pub key: &'static str,
     /// The type and range of its values.
     pub kind: Kind,
-    /// What it is when nobody sets it.
+    /// Its default.
     pub fallback: Fallback,
     /// What it does, and what it costs.
     pub help: &'static str,
@@ -87,22 +88,23 @@ use Fallback::{Derived, Required, Value};
 use Kind::{Address, Boolean, OneOf, Path, Text};
 use limits::{KIB, MIB};
 
-/// The array of tables that names the members; not a knob, because it has a shape of its own.
+/// The array of tables that lists the members. It is not a `Knob`, because it is not a single value.
 pub const MEMBERS_KEY: &str = "cluster.members";
-/// The keys of one member.
+/// The keys of a member's table.
 pub(crate) const MEMBER_KEYS: &[&str] = &["id", "peer", "client", "admin", "region", "key", "signing_key"];
 
-/// The array of tables that names this node itself where it came later; as those of members.
+/// The array of tables that describes this node if it joined later. Its tables have the same keys as a
+/// member's.
 pub const JOINED_KEY: &str = "cluster.joined";
 
 /// The array of tables that names the native clients.
 pub const CLIENTS_KEY: &str = "cluster.clients";
-/// The keys of one client.
+/// The keys of a client's table.
 pub(crate) const CLIENT_KEYS: &[&str] = &["id", "key", "signing_key"];
 
 /// The array of tables that defines the classes of keys with which the cluster begins.
 pub const GROUPS_KEY: &str = "cluster.groups";
-/// The keys of one class.
+/// The keys of a class's table.
 pub(crate) const GROUP_KEYS: &[&str] = &[
     "name",
     "protocol",
@@ -118,7 +120,7 @@ pub(crate) const GROUP_KEYS: &[&str] = &[
 /// The largest memory quota.
 pub(super) const MEMORY_BYTES_MAX: u64 = 1 << 44;
 
-/// All settings, in the order in which people read them.
+/// All settings, in the order in which they are shown.
 pub const KNOBS: &[Knob] = &[
     knob(
         "cluster.id",
@@ -824,12 +826,12 @@ pub const KNOBS: &[Knob] = &[
     knob("log_lines.format", OneOf(&["text", "json"]), Value("text"), "Format of the log lines on stderr."),
 ];
 
-/// The setting of that key.
+/// Finds the setting with this key.
 pub fn find(key: &str) -> Option<&'static Knob> {
     KNOBS.iter().find(|k| k.key == key)
 }
 
-/// A key that looks like this one, if any does: for "did you mean".
+/// The known key that is most similar to `key`, if any is similar enough, for "did you mean" hints.
 pub(crate) fn nearest(key: &str) -> Option<&'static str> {
     let keys = KNOBS.iter().map(|k| k.key).chain([MEMBERS_KEY, JOINED_KEY, CLIENTS_KEY, GROUPS_KEY]);
     keys.map(|k| (similarity(key, k), k))
@@ -838,7 +840,8 @@ pub(crate) fn nearest(key: &str) -> Option<&'static str> {
         .map(|(_, k)| k)
 }
 
-/// Compares whole keys, and the last parts alone: a right name in the wrong section is found too.
+/// Compares the whole keys, and also only their last parts, so that a correct name in the wrong section is
+/// found too.
 fn similarity(written: &str, known: &str) -> f64 {
     let last = |k: &str| k.rsplit('.').next().unwrap_or_default().to_owned();
     let whole = strsim::jaro_winkler(written, known);
@@ -861,7 +864,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_key_is_found_across_sections_and_nothing_far_is() {
+    fn a_similar_key_is_suggested_across_sections_and_a_dissimilar_one_is_not() {
         assert_eq!(nearest("raft.hartbeat"), Some("raft.heartbeat"));
         assert_eq!(nearest("log.heartbeat"), Some("raft.heartbeat"));
         assert_eq!(nearest("cluster.member"), Some("cluster.members"));

@@ -1,6 +1,8 @@
-//! The four layers of a configuration: flag over environment over file over default.
+//! Merges the four layers of a configuration. Flags override the environment, which overrides the file, which
+//! overrides the defaults.
 //!
-//! [`Layers`] holds the winning value of each key with the place it came from. Keys are checked here, values when resolved.
+//! [`Layers`] holds the winning value of each key with its source. Keys are checked here, and values when the
+//! configuration is resolved.
 
 use super::ConfigError;
 use super::error::BadValue;
@@ -16,22 +18,22 @@ use toml::de::{DeTable, DeValue};
 /// A value as text, and where it came from.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Setting {
-    /// As written, without quotes.
+    /// The value as written, without quotes.
     pub text: String,
     /// Where the value was set.
     pub origin: Origin,
 }
 
-/// A member, a client or a group as written: its keys, unchecked.
+/// The table of a member, client or class as written, not yet validated.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WrittenMember {
-    /// Key and value.
+    /// The table's values, by key.
     pub keys: BTreeMap<String, Setting>,
     /// Where the table begins.
     pub origin: Origin,
 }
 
-/// The winning value of every key that somebody set.
+/// The winning value of every key that was set in any layer.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Layers {
     /// The winning value of each key.
@@ -48,7 +50,8 @@ pub struct Layers {
     pub base: PathBuf,
 }
 
-/// In the data directory of a node that has replaced the member at its addresses.
+/// The name of the file, in the data directory, that holds the new identity of a node that has replaced the
+/// member at its own addresses.
 pub const MEMBER_FILE: &str = "member.toml";
 
 /// The prefix of environment variables: `QUORATE_RAFT__HEARTBEAT=20ms`.
@@ -64,13 +67,14 @@ impl Layers {
         let text = text_file::read(path, text_file::CONFIG_BYTES_MAX)
             .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
         let mut layers = Layers::from_text(&text, path)?;
-        // Directories are opened by absolute paths alone where io_uring does it, and nobody may depend on where a process was started.
+        // Use an absolute base, because io_uring opens directories only by absolute path, and nothing may
+        // depend on the working directory.
         let whole = std::path::absolute(path).ok();
         layers.base = whole.as_deref().and_then(Path::parent).map_or(layers.base, Path::to_owned);
         Ok(layers)
     }
 
-    /// Reads the text of a file that is called `path`.
+    /// Parses the text of a configuration file. `path` is used for messages and relative paths.
     pub fn from_text(text: &str, path: &Path) -> Result<Layers, ConfigError> {
         let base = path.parent().map(Path::to_owned).unwrap_or_default();
         let mut layers = Layers { base, ..Layers::default() };
@@ -96,7 +100,8 @@ impl Layers {
         Ok(layers)
     }
 
-    /// Takes the variables that have our prefix and a double underscore, and `QUORATE_ADAPT`; others are somebody else's.
+    /// Adds the environment variables that have the prefix and a double underscore, and `QUORATE_ADAPT`. All
+    /// others are ignored.
     pub fn add_environment(
         &mut self,
         variables: impl IntoIterator<Item = (String, String)>,
@@ -109,12 +114,12 @@ impl Layers {
         Ok(())
     }
 
-    /// Takes `key = text` from the flag `flag`.
+    /// Adds `key = text`, as given by the flag `flag`.
     pub fn add_flag(&mut self, flag: &str, key: &str, text: &str) -> Result<(), ConfigError> {
         self.put(key.to_owned(), text.to_owned(), Origin::Flag(flag.to_owned()))
     }
 
-    /// Takes the id and the keys of a node that has rejoined from its data directory. They win over all other layers.
+    /// Adds the id and keys that a rejoined node keeps in its data directory. They override all other layers.
     pub fn add_member_file(&mut self) -> Result<(), ConfigError> {
         let path = self.path("node.dir").ok().flatten().map(|dir| dir.join(MEMBER_FILE));
         let Some(path) = path.filter(|path| path.exists()) else { return Ok(()) };
@@ -175,7 +180,7 @@ impl Layers {
     }
 }
 
-/// A file that is being read: turns byte offsets into lines.
+/// A file that is being parsed. It converts byte offsets into line numbers.
 struct Source<'a> {
     text: &'a str,
     path: &'a Path,
@@ -213,7 +218,7 @@ impl Source<'_> {
     fn unknown(&self, key: String, span: Range<usize>) -> ConfigError {
         ConfigError::UnknownKey { origin: self.origin(span), nearest: knobs::nearest(&key), key }
     }
-    /// An array of tables, each with some of `names`.
+    /// Reads an array of tables, each of which may have the keys in `names`.
     fn tables(
         &self,
         array: &str,
@@ -253,7 +258,7 @@ impl Source<'_> {
         }
         Ok(found)
     }
-    /// A string, number or truth value as text.
+    /// Converts a string, number or boolean to text.
     fn scalar(&self, key: &str, value: &Spanned<DeValue<'_>>) -> Result<String, ConfigError> {
         match value.get_ref() {
             DeValue::String(text) => Ok(text.to_string()),

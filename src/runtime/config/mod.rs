@@ -1,11 +1,15 @@
-//! Configuration: as written in four layers, then resolved into plain checked structs ([`Resolved`]).
+//! A node's configuration. It is read from four layers, and then resolved into plain, validated structs
+//! ([`Resolved`]).
 //!
-//! - [`knobs`]: the table of all settings, each with unit, limits, default and cost. `config show` prints it.
-//! - [`layers`]: flag over environment over file over default; every value remembers where it came from.
-//! - [`cluster`]: what is equal on every node. [`process`]: what may differ. [`cores`]: which roles share a thread.
-//!   [`auto`]: how many threads suit this host. [`quorate_core::limits`]: every maximum.
+//! - [`knobs`]: the table of all settings, each with its unit, limits, default and cost. `config show` prints
+//!   it.
+//! - [`layers`]: flags override the environment, which overrides the file, which overrides the defaults.
+//!   Every value remembers its source.
+//! - [`cluster`]: the settings that are equal on every node. [`process`]: those that may differ. [`cores`]:
+//!   which roles share a thread. [`auto`]: how many threads suit this host. [`quorate_core::limits`]: all
+//!   size limits.
 //!
-//! Whoever runs with a [`Resolved`] never meets a missing or contradictory value.
+//! Code that has a [`Resolved`] never meets a missing or contradictory value.
 
 mod adapt;
 pub mod address;

@@ -1,4 +1,4 @@
-//! Where a setting comes from.
+//! [`Origin`]: the source of a setting's value, for error messages and `config show`.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -6,7 +6,7 @@ use std::path::PathBuf;
 /// Where a value came from.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Origin {
-    /// Nobody set it.
+    /// The setting was not set.
     Default,
     /// A line of a file.
     File {

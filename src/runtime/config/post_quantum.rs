@@ -1,6 +1,7 @@
 //! Checks that `cluster.post_quantum` and the listed keys agree.
 //!
-//! The keys decide what links and signatures need, and the setting decides it for TLS. A mismatch would leave a part classical unnoticed.
+//! The keys determine the algorithms of peer connections and signatures, and the setting determines those of
+//! TLS. A mismatch would silently leave one part without post-quantum protection.
 
 use super::layers::Layers;
 use super::{Cluster, ConfigError};

@@ -1,5 +1,5 @@
-//! What may differ from node to node: resolved, checked, every value present. The doc of each knob is in [`super::knobs`], with its
-//! unit, its default and what it costs.
+//! The resolved configuration of a node, with the settings that may differ from node to node. Every value is
+//! present and validated. [`super::knobs`] documents each setting with its unit, its default and its cost.
 
 pub use quorate_consensus::ProtocolKind;
 
@@ -10,8 +10,10 @@ use quorate_core::wire::members::MemberId;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// A whole, checked configuration. Invariants: `cluster` has a member `node.id`; `raft.heartbeat < raft.election_min / 2`; no client
-/// port is open to others without a password unless `client.insecure`.
+/// A complete, validated configuration.
+///
+/// Invariants: `cluster` has a member `node.id`, and `raft.heartbeat < raft.election_min / 2`. No client port
+/// is open to other hosts without a password, unless `client.insecure` is set.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Resolved {
     /// `[cluster]`
@@ -73,11 +75,11 @@ impl Resolved {
 pub struct Node {
     /// This node's position, which equals its id unless that is above 63 (`Resolved::member_id`).
     pub id: NodeId,
-    /// Superblock, log and snapshots live here.
+    /// The data directory, with the superblock, log and snapshots.
     pub dir: PathBuf,
-    /// The static private key, 64 hexadecimal digits, mode 0600.
+    /// The file with the static private key: 64 hexadecimal digits, mode 0600.
     pub key_file: PathBuf,
-    /// Of a node that came later: what it begins with.
+    /// For a node that joined later: the file with the chain of epoch certificates that it starts from.
     pub charter_file: PathBuf,
     /// Whether a node that has lost its data may replace itself in the cluster.
     pub rejoin: bool,
@@ -88,32 +90,33 @@ pub struct Node {
 pub struct Client {
     /// `host:port` or the path of a Unix socket.
     pub listen: String,
-    /// Asked for by AUTH and HELLO when present.
+    /// The password that AUTH and HELLO require, if any.
     pub password: Option<Password>,
-    /// An open port without a password is wanted.
+    /// Allows a port that other hosts can reach without a password.
     pub insecure: bool,
     /// The maximum number of client connections.
     pub connections_max: usize,
-    /// Most bytes of one argument.
+    /// The maximum size of one argument.
     pub bulk_bytes_max: usize,
-    /// Most arguments of one command.
+    /// The maximum number of arguments in one command.
     pub arguments_max: usize,
-    /// Most commands of one connection that wait for an answer; more are left unread.
+    /// The maximum number of one connection's commands that wait for a reply. Further commands are left
+    /// unread.
     pub pipeline_max: usize,
-    /// Most bytes of answers that one connection leaves unread before it is no longer read from. One that then takes nothing
-    /// for 30 s is closed.
+    /// The maximum bytes of replies that a connection may leave unread before the node stops reading from it.
+    /// If it then reads nothing for 30 s, it is closed.
     pub output_bytes_max: usize,
-    /// Most bytes of messages that a subscriber leaves unread before it is disconnected.
+    /// The maximum bytes of messages that a subscriber may leave unread before it is disconnected.
     pub subscriber_bytes_max: usize,
-    /// Most bytes of writes that the node queues while it has no quorum.
+    /// The maximum bytes of writes that the node queues while it has no quorum.
     pub deferred_bytes_max: usize,
     /// The flags of Redis's `notify-keyspace-events`.
     pub notify_keyspace_events: String,
-    /// Most bytes of commands buffered for one connection that does not read its replies.
+    /// The maximum bytes of commands buffered for one connection that does not read its replies.
     pub input_bytes_max: usize,
     /// The limit on the bytes of such commands over all connections.
     pub input_bytes_total_max: usize,
-    /// Most bytes of commands of all connections that wait for an answer.
+    /// The maximum bytes of commands that wait for a reply, over all connections.
     pub pending_bytes_max: usize,
     /// The size at which a batch of commands is closed. With 0, each command is a batch.
     pub batch_bytes_max: usize,
@@ -123,7 +126,7 @@ pub struct Client {
     pub sentinel_names: Vec<(String, String)>,
 }
 
-/// A password, that never shows in logs.
+/// A password that never appears in logs.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Password(pub String);
 
@@ -140,26 +143,26 @@ pub struct Peer {
     pub listen: String,
     /// Encrypt frames, besides authenticating them.
     pub encrypt: bool,
-    /// Most bytes waiting for one peer.
+    /// The maximum bytes queued for one peer.
     pub queue_bytes_max: usize,
-    /// First pause before dialling again.
+    /// The initial delay before reconnecting.
     pub reconnect_min: Duration,
-    /// Longest pause before dialling again.
+    /// The maximum delay before reconnecting.
     pub reconnect_max: Duration,
-    /// The age at which link keys are renewed.
+    /// The age at which a connection's keys are renewed.
     pub rekey_after: Duration,
-    /// The bytes after which link keys are renewed.
+    /// The bytes after which a connection's keys are renewed.
     pub rekey_bytes: u64,
 }
 
-/// `[admin]`: the service plane.
+/// `[admin]`: the admin endpoint.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Admin {
-    /// `host:port`; port 0 takes any.
+    /// `host:port`. Port 0 picks any free port.
     pub listen: String,
-    /// Holds the token that changes ask for, mode 0600.
+    /// The file with the token that changes require, mode 0600.
     pub token_file: PathBuf,
-    /// Holds a token that allows only reads, mode 0600.
+    /// The file with a token that allows only reads, mode 0600.
     pub read_token_file: Option<PathBuf>,
     /// Whether reads need no token.
     pub open_reads: bool,
@@ -167,74 +170,75 @@ pub struct Admin {
     pub host_names: Vec<String>,
 }
 
-/// `[group]`: the group that this node hosts.
+/// `[group]`: the default class's protocol, and the settings of consensus groups.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Group {
     /// The consensus protocol that the group runs.
     pub protocol: ProtocolKind,
-    /// Clients are answered what `f + 1` replicas reply.
+    /// A client gets a reply only after `f + 1` replicas have produced it.
     pub verify: bool,
-    /// f: how many members may lie, in a pbft group.
+    /// f: how many members of a PBFT group may be Byzantine.
     pub faulty: usize,
-    /// A primary signs what it assigns.
+    /// A PBFT primary signs its pre-prepares.
     pub sign_pre_prepares: bool,
-    /// From so many members on votes go by way of the primary.
+    /// With at least this many members, PBFT's votes go through the primary.
     pub collect_from: usize,
-    /// What all have accepted is decided without commits.
+    /// A value that all PBFT replicas have accepted is decided without commits.
     pub fast_path: bool,
-    /// How far ahead of the own wall clock a primary's stamps may be.
+    /// How far a primary's timestamps may be ahead of the local wall clock.
     pub clock_skew_max: Duration,
     /// By how many percent the rates of monotonic clocks may differ.
     pub clock_drift_percent: u8,
     /// Whether reads that ask for it may rely on a leader lease.
     pub lease_reads: bool,
-    /// After which wait for a request's execution the primary is suspected.
+    /// How long a request may wait for execution before the primary is suspected.
     pub request_timeout: Duration,
-    /// Native clients read without the log, and everybody waits for a strong quorum's replies. Implies `verify`.
+    /// Native clients read without going through the log, and all commands wait for a full quorum of replies.
+    /// Requires `verify`.
     pub fast_reads: bool,
-    /// How native clients vouch for their batches.
+    /// How native clients authenticate their batches.
     pub client_auth: ClientAuth,
 }
 
-/// How native clients vouch for their batches.
+/// How native clients authenticate their batches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ClientAuth {
     /// The client signs each batch.
     Sign,
-    /// By a tag for each replica.
+    /// The client sends one MAC per replica.
     Mac,
 }
 
 /// `[raft]`: the parameters of a Raft group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Raft {
-    /// Shortest election time-out.
+    /// The minimum election timeout.
     pub election_min: Duration,
-    /// Longest election time-out; each is drawn between the two.
+    /// The maximum election timeout. Each timeout is drawn between the two.
     pub election_max: Duration,
-    /// How often a leader shows that it is alive.
+    /// The interval between a leader's heartbeats.
     pub heartbeat: Duration,
-    /// Most entries (each a batch) in one append.
+    /// The maximum number of entries (each a batch) in one append.
     pub max_log_entries_per_append: usize,
-    /// Most bytes of bodies in one append, past the first entry.
+    /// The maximum size of the bodies in one append, not counting the first entry.
     pub append_bytes_max: usize,
-    /// Most appends in flight to one follower.
+    /// The maximum number of appends in flight to one follower.
     pub window_appends: usize,
-    /// Most bytes in flight to one follower.
+    /// The maximum bytes in flight to one follower.
     pub window_bytes: usize,
-    /// Most bytes of entries that were appended and not committed; more is refused with `-OVERLOADED`.
+    /// The maximum bytes of entries that are appended but not committed. Further writes get `-OVERLOADED`.
     pub uncommitted_bytes_max: usize,
-    /// Most bytes of newest entries kept in memory; older ones are fetched from disk.
+    /// The size of the in-memory cache of recent entries. Older ones are read from disk.
     pub tail_bytes: usize,
-    /// Entries applied since the last snapshot, after which the next one is made.
+    /// A snapshot is taken after this many entries have been applied since the last.
     pub snapshot_threshold: u64,
-    /// Bytes of commands applied since the last snapshot, after which the next one is made.
+    /// A snapshot is also taken after this many bytes of commands.
     pub snapshot_threshold_bytes: u64,
-    /// Entries kept behind a snapshot for followers that are a little behind.
+    /// How many entries below a snapshot stay in the log for slightly lagging followers.
     pub snapshot_keep: u64,
-    /// Bytes of one piece of a snapshot on its way to a follower.
+    /// The chunk size of snapshot transfers.
     pub snapshot_piece_bytes: usize,
-    /// Most bytes a second that snapshots may take of a link.
+    /// The rate limit for snapshots, in bytes per second.
     pub snapshot_bytes_per_s: u64,
 }
 
@@ -252,14 +256,14 @@ pub struct Log {
 /// When a write counts as stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Durability {
-    /// When it is on stable storage of a quorum.
+    /// When a quorum has it on stable storage.
     QuorumSync,
-    /// When a quorum has it in memory: a crash may lose what was acknowledged.
+    /// When a quorum has it in memory. A crash may then lose acknowledged writes.
     None,
 }
 
 impl Durability {
-    /// As the setting is written.
+    /// The value as it is written in the configuration.
     pub fn name(self) -> &'static str {
         match self {
             Durability::QuorumSync => "quorum-sync",
@@ -268,10 +272,11 @@ impl Durability {
     }
 }
 
-/// `[store]`: the context store.
+/// `[store]`: the key-value store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Store {
-    /// Most logical bytes of keys and values; what would pass it is refused with `-OOM`. 0 is no bound.
+    /// The limit on the logical size of keys and values. A write that would exceed it gets `-OOM`. 0 means no
+    /// limit.
     pub maxmemory: u64,
     /// How often replicas compare their states; zero for never.
     pub compare_interval: Duration,
@@ -284,7 +289,7 @@ pub struct Store {
 }
 
 impl Store {
-    /// The same in whole MiB, as entries of a pbft group carry it.
+    /// `maxmemory` in whole MiB, as the entries of a PBFT group carry it.
     pub(crate) fn mib_max(&self) -> u32 {
         u32::try_from(self.maxmemory.div_ceil(1 << 20)).expect("the largest is 2^44 bytes")
     }
@@ -297,9 +302,10 @@ pub struct Times {
     pub write_wait: Duration,
     /// How long a command that may have been appended waits before `-INDETERMINATE`.
     pub answer_within: Duration,
-    /// How long an orderly shutdown may take before the rest is answered with errors.
+    /// How long a graceful shutdown may take before the remaining commands get errors.
     pub drain_within: Duration,
-    /// What replaces `write_wait` and `answer_within` for an asynchronous protocol; `None` for one that is set explicitly.
+    /// The values that replace `write_wait` and `answer_within` for an asynchronous protocol. Each is `None`
+    /// if its setting was set explicitly.
     pub asynchronous: [Option<Duration>; 2],
 }
 
@@ -325,9 +331,9 @@ pub struct Placement {
     pub first_core: usize,
     /// The CPU of each thread. Unless it is empty, it replaces `first_core`.
     pub cpus: Vec<usize>,
-    /// Bind each thread to its core. Left undone, with a warning, when the machine has fewer cores.
+    /// Pins each thread to its core. Skipped with a warning if the machine has too few cores.
     pub pin: bool,
-    /// Never sleep: lower latency, a whole core each.
+    /// Busy-polls instead of sleeping. This lowers latency, but each thread uses a whole core.
     pub spin: bool,
 }
 
@@ -346,7 +352,7 @@ pub struct Io {
     pub zero_copy_bytes_min: usize,
 }
 
-/// `[log_lines]`: what goes to stderr.
+/// `[log_lines]`: the diagnostic output on stderr.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogLines {
     /// The format of log lines.
@@ -355,11 +361,11 @@ pub struct LogLines {
     pub level: &'static str,
 }
 
-/// How a log line looks.
+/// The format of a log line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LineFormat {
     /// Human-readable text.
     Text,
-    /// For collectors: one JSON object a line.
+    /// One JSON object per line, for log collectors.
     Json,
 }

@@ -7,7 +7,8 @@ use quorate_consensus::{pbft, raft};
 use quorate_core::limits::NEW_VIEW_BYTES_MAX;
 
 impl Resolved {
-    /// Like `protocol_settings`, with what follows from the default class's protocol and age.
+    /// Like `protocol_settings`, adjusted for the default class's protocol and the cluster's initial feature
+    /// level.
     pub fn default_class_settings(&self) -> Settings {
         self.protocol_settings().of_class(self.group.protocol, self.cluster.initial_level)
     }

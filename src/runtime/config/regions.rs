@@ -1,4 +1,5 @@
-//! The regions in a configuration: `region` of each node, and `regions`, `witness_region` and `leader_region` of a group.
+//! Reads the regions in a configuration: `region` of each node, and `regions`, `witness_region` and
+//! `leader_region` of a class.
 
 use super::ConfigError;
 use super::cluster::Member;
@@ -22,7 +23,8 @@ impl Resolved {
 }
 
 impl Layers {
-    /// The regions of the initial members, and that of this node if it came later. `members` is in the order of the file.
+    /// The regions of the initial members, and that of this node if it joined later. `members` is in the
+    /// order of the file.
     pub(super) fn regions(&self, members: &[Member]) -> Result<(Regions, Option<String>), ConfigError> {
         let has_regions = self.members.iter().chain(&self.joined).any(|it| it.keys.contains_key("region"));
         let read = |array: &str, table: &WrittenMember| match table.keys.get("region") {
@@ -44,19 +46,19 @@ impl Layers {
     }
 }
 
-/// Splits the error's text into cause and cure.
+/// Splits the error's text into its cause and its remedy.
 pub(crate) fn invalid(error: &RegionError) -> Invalid {
     let text = error.to_string();
     let (cause, cure) = text.split_once("; ").unwrap_or((&text, "change it"));
     Invalid::new(cause, cure)
 }
 
-/// A region's name, in any case.
+/// Parses a region's name, ignoring case.
 pub fn name(text: &str) -> Result<String, Invalid> {
     region_name(text).map_err(|error| invalid(&error))
 }
 
-/// Different names of regions, separated by commas or spaces, in the order given.
+/// Parses distinct region names, separated by commas or spaces, and keeps their order.
 pub fn names(text: &str) -> Result<Vec<String>, Invalid> {
     let words = text.split(|c: char| c == ',' || c.is_whitespace()).filter(|word| !word.is_empty());
     let names = words.map(name).collect::<Result<Vec<_>, _>>()?;
@@ -76,7 +78,7 @@ pub(super) fn locality(table: &WrittenMember) -> Result<Locality, ConfigError> {
     })
 }
 
-/// The lines of a `[[cluster.groups]]` table.
+/// The locality as lines of a `[[cluster.groups]]` table.
 pub(super) fn locality_toml(locality: &Locality) -> String {
     let regions: Vec<String> = locality.regions.iter().map(|name| quoted(name)).collect();
     let regions = (!regions.is_empty()).then(|| format!("regions = [{}]\n", regions.join(", ")));
@@ -85,7 +87,7 @@ pub(super) fn locality_toml(locality: &Locality) -> String {
         + &line("leader_region", locality.leader_region.as_deref())
 }
 
-/// `key = "region"`, or nothing.
+/// The line `key = "region"`, or an empty string without a region.
 pub fn line(key: &str, region: Option<&str>) -> String {
     region.map(|name| format!("{key} = {}\n", quoted(name))).unwrap_or_default()
 }

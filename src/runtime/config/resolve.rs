@@ -1,4 +1,5 @@
-//! From layers to a [`Resolved`]: kinds, limits, and the relations between settings.
+//! Turns the configuration's layers into a [`Resolved`]. It checks each value's type and limits, and the
+//! relations between settings.
 
 use super::auto::Choice;
 use super::cluster::{Cluster, Member, NativeClient};
@@ -21,7 +22,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 impl Layers {
-    /// Checks every value and every relation, and fills in what nobody set. Reads `client.password_file`.
+    /// Checks every value and every relation, and fills in the defaults. Reads `client.password_file`.
     pub fn resolve(&self) -> Result<Resolved, ConfigError> {
         let config = self.resolve_undealt()?;
         self.check_dealings(&config)?;
@@ -362,7 +363,7 @@ impl Layers {
                 "lower it or raise the other",
             ));
         }
-        // One lost heartbeat must not cost an election (thesis 3.9: broadcast time << election time-out).
+        // One lost heartbeat must not cause an election (thesis 3.9: broadcast time << election timeout).
         if raft.election_min <= 2 * raft.heartbeat {
             let minimum = units::show_duration(raft.election_min);
             return Err(self.bad(
@@ -391,7 +392,8 @@ impl Layers {
     }
 
     fn times(&self) -> Result<Times, ConfigError> {
-        // An epoch takes a second or more on a WAN, and a command may have to wait for several.
+        // A round of an asynchronous protocol takes a second or more on a WAN, and a command may have to wait
+        // for several.
         let unless_set = |key| (self.origin(key) == Origin::Default).then_some(Duration::from_secs(10));
         Ok(Times {
             asynchronous: ["times.write_wait", "times.answer_within"].map(unless_set),
@@ -498,7 +500,7 @@ impl Layers {
         })
     }
 
-    /// This node, where it is none of the first members.
+    /// This node and the generation of its id, if it is not an initial member.
     fn joined(&self, members: &[Member]) -> Result<Option<(Member, u32)>, ConfigError> {
         let Some(written) = self.joined.first() else { return Ok(None) };
         let id = written.required("id")?;
@@ -506,7 +508,7 @@ impl Layers {
             bad_of(knobs::JOINED_KEY, "id", id, "ids are 1 to 4294967295", "set it to node.id")
         })?;
         let member = written.resolve_at(id.position())?;
-        // A later generation follows an initial member that has left, perhaps at the same address.
+        // A node of a later generation succeeds an initial member that has left, perhaps at the same address.
         let has_rejoined = matches!(&written.keys["id"].origin, Origin::File { path, .. } if path.ends_with(super::MEMBER_FILE));
         let mut others =
             members.iter().filter(|other| !has_rejoined && (id.generation() == 0 || other.id != member.id));
@@ -603,7 +605,7 @@ impl Layers {
 
     // ---- one value --------------------------------------------------------------------------------------------------
 
-    /// As written, or the default's text.
+    /// The setting's text as written, or its default.
     pub(super) fn text(&self, key: &str) -> Option<String> {
         let knob = knobs::find(key).expect("resolve names only knobs of the table");
         match (self.settings.get(key), knob.fallback) {
@@ -693,7 +695,7 @@ impl Layers {
         let Some(setting) = self.settings.get(key) else { return Ok(None) };
         check_address(key, setting, 0).map(Some)
     }
-    /// The service plane speaks HTTP over TCP only.
+    /// Refuses a Unix socket, because the admin endpoint serves HTTP only over TCP.
     fn not_a_path(&self, key: &str, address: String) -> Result<String, ConfigError> {
         match address.contains('/') {
             false => Ok(address),
@@ -794,7 +796,7 @@ impl WrittenMember {
         })
     }
 
-    /// Two members share neither id nor key nor any address.
+    /// Checks that two members share no id, key or address.
     fn differs_from(&self, member: &Member, other: &Member) -> Result<(), ConfigError> {
         let taken = |name: &str| {
             let limit = format!("member {} has the same", other.id);
@@ -833,7 +835,7 @@ pub(super) fn bad_of(array: &str, name: &str, setting: &Setting, limit: &str, cu
     .into()
 }
 
-/// `host:port` with a port of at least `port_min`, or a path.
+/// Checks that an address is `host:port` with a port of at least `port_min`, or a path.
 fn check_address(key: &str, setting: &Setting, port_min: u16) -> Result<String, ConfigError> {
     let text = &setting.text;
     let bad = |Invalid { cause, cure }| -> ConfigError {
@@ -849,7 +851,7 @@ fn check_address(key: &str, setting: &Setting, port_min: u16) -> Result<String, 
     Ok(if is_plain { text.clone() } else { parsed })
 }
 
-/// Whether only this machine can reach it.
+/// Whether only this machine can reach the address.
 pub fn is_local(address: &str) -> bool {
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
     address.contains('/') || host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())

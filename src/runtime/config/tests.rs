@@ -1,4 +1,5 @@
-//! Layers and relations, through one door: text of a file, variables and flags in, a resolved configuration or one sentence out.
+//! Tests of the configuration's layers and of the relations between settings. Each passes a file's text,
+//! variables and flags, and checks the resolved configuration or the error message.
 
 use super::*;
 use quorate_core::crypto::SigningKey;
@@ -38,7 +39,7 @@ fn complaint(text: &str) -> String {
 }
 
 #[test]
-fn nodes_of_one_group_agree_on_members_and_rules_and_on_nothing_that_is_their_own() {
+fn the_fingerprint_covers_members_and_rules_but_no_local_settings() {
     let one = load(&file(), &[], &[]).unwrap();
     let own = load(&file(), &[], &[("client.listen", "127.0.0.1:9")]).unwrap();
     assert_eq!((one.fingerprint(), one.membership()), (own.fingerprint(), own.membership()));
@@ -46,9 +47,10 @@ fn nodes_of_one_group_agree_on_members_and_rules_and_on_nothing_that_is_their_ow
     assert!(alone.fingerprint() != one.fingerprint() && alone.membership() != one.membership());
 }
 
-/// One that differs in such a setting would vote, answer or believe by other rules than its peers: they must not talk.
+/// A node that differs in such a setting would vote, reply or validate by other rules than its peers, so they
+/// must not connect.
 #[test]
-fn nodes_of_a_pbft_group_agree_on_all_that_their_settings_say_is_equal() {
+fn the_pbft_fingerprint_covers_every_setting_that_must_be_equal() {
     let signing = format!("signing_key = \"{}\"\n", SigningKey::from_entropy([2; 32]).public());
     let members: String = (1..=4).map(|id| member(id, 7000 + 100 * u16::from(id)) + &signing).collect();
     let group = |flags: &[(&str, &str)]| {
@@ -76,7 +78,7 @@ fn nodes_of_a_pbft_group_agree_on_all_that_their_settings_say_is_equal() {
 }
 
 #[test]
-fn who_may_change_the_members_of_a_group_is_agreed_on_too() {
+fn the_fingerprint_covers_the_operator_key() {
     let key = |seed: u8| SigningKey::from_entropy([seed; 32]).public();
     let group = |operator: &[(&str, &str)]| {
         let signing = format!("signing_key = \"{}\"\n", key(2));
@@ -163,7 +165,7 @@ fn an_unknown_key_names_its_line_and_the_key_that_was_meant() {
 }
 
 #[test]
-fn a_bad_value_names_the_value_the_limit_and_the_cure() {
+fn a_bad_value_names_the_value_the_limit_and_the_remedy() {
     for (line, parts) in [
         (
             "[raft]\nheartbeat = \"75ms\"",
@@ -196,7 +198,7 @@ fn a_bad_value_names_the_value_the_limit_and_the_cure() {
 }
 
 #[test]
-fn native_clients_have_ids_above_all_members_and_keys_of_their_own_and_ask_for_a_pbft_group() {
+fn native_clients_need_ids_above_all_members_unique_keys_and_a_pbft_group() {
     let signing = quorate_core::crypto::SigningKey::from_entropy([9; 32]).public();
     let pbft = file().replace("key = \"0", &format!("signing_key = \"{signing}\"\nkey = \"0"));
     let pbft = format!("[group]\nprotocol = \"pbft\"\n{pbft}");
@@ -251,7 +253,7 @@ fn a_sentinel_name_stands_for_the_default_class_or_a_named_one() {
 }
 
 #[test]
-fn what_has_no_default_is_asked_for() {
+fn a_missing_required_setting_is_reported() {
     assert!(
         complaint(PREAMBLE)
             .starts_with("`cluster.members` is not set; write one [[cluster.members]] section per node")
@@ -276,7 +278,7 @@ fn peer_links_are_encrypted_unless_that_is_turned_off() {
 }
 
 #[test]
-fn an_open_port_is_allowed_with_a_password_or_on_demand() {
+fn a_public_port_needs_a_password_or_the_insecure_setting() {
     let open = format!("{}[client]\nlisten = \"0.0.0.0:6379\"\n", file());
     assert!(load(&open, &[], &[("client.insecure", "true")]).unwrap().client.password.is_none());
     let with = load(&open, &[("QUORATE_CLIENT__PASSWORD", "sesame")], &[]).unwrap();

@@ -8,9 +8,9 @@ use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 use zeroize::Zeroizing;
 
-/// Largest configuration file. One with 63 members and 64 clients has about 30 KiB.
+/// The maximum size of a configuration file. One with 63 members and 64 clients has about 30 KiB.
 pub const CONFIG_BYTES_MAX: u64 = 1 << 20;
-/// Largest key, token or password file.
+/// The maximum size of a key, token or password file.
 pub const SECRET_BYTES_MAX: u64 = 64 << 10;
 
 /// A byte order mark. Concatenated files have one at the start of each part.

@@ -1,4 +1,5 @@
-//! `[tls]`: the certificate of the client and admin ports, and whose certificates they accept.
+//! The `[tls]` section of the configuration: the certificate of the client and admin ports, and the client
+//! certificates that they accept.
 
 use super::ConfigError;
 use super::layers::Layers;
@@ -33,14 +34,14 @@ pub struct Tls {
     pub client_ca_file: Option<PathBuf>,
     /// Certificate revocation lists.
     pub crl_file: Option<PathBuf>,
-    /// For the client port.
+    /// Whether the client port asks for a certificate.
     pub client_certs: ClientCerts,
-    /// For the admin endpoint.
+    /// Whether the admin endpoint asks for a certificate.
     pub admin_certs: ClientCerts,
 }
 
 impl Layers {
-    /// `None` without a certificate.
+    /// The `[tls]` section, or `None` without a certificate.
     pub(super) fn tls(&self) -> Result<Option<Tls>, ConfigError> {
         let missing = |key: &str, cure: &str| ConfigError::Missing { key: key.into(), cure: cure.into() };
         let (client_certs, admin_certs) =

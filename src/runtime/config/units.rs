@@ -1,4 +1,4 @@
-//! Durations like `150ms`, sizes like `64MiB`, integers and booleans, read as people type them.
+//! Parses durations like `150ms`, sizes like `64MiB`, integers and booleans, as people type them.
 
 use super::error::Invalid;
 use std::time::Duration;
@@ -53,7 +53,7 @@ pub(crate) fn duration(text: &str) -> Result<Duration, Invalid> {
     }
 }
 
-/// For flags where a bare number means seconds.
+/// Parses a duration, for flags where a bare number means seconds.
 pub fn duration_or_seconds(text: &str) -> Result<Duration, Invalid> {
     match Number::take(text.trim(), "") {
         Ok((number, "")) => duration(&format!("{}s", number.text)),
@@ -134,7 +134,7 @@ fn duration_scale(unit: &str) -> Option<u64> {
     })
 }
 
-/// The shortest exact form.
+/// Formats a duration in its shortest exact form.
 pub fn show_duration(duration: Duration) -> String {
     let nanos = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
     let (unit, scale) =
@@ -142,7 +142,7 @@ pub fn show_duration(duration: Duration) -> String {
     if nanos == 0 { "0s".into() } else { format!("{}{unit}", nanos / scale) }
 }
 
-/// The shortest exact form in binary units.
+/// Formats a size in its shortest exact form, in binary units.
 pub fn show_size(bytes: u64) -> String {
     let (unit, scale) = SIZES.iter().find(|(_, s)| bytes.is_multiple_of(*s)).unwrap_or(&("B", 1));
     if bytes == 0 { "0B".into() } else { format!("{}{unit}", bytes / scale) }
@@ -193,7 +193,7 @@ impl<'a> Number<'a> {
     }
 }
 
-/// A whole percentage, with or without its sign.
+/// Parses a whole percentage, with or without the percent sign.
 pub fn percent(text: &str) -> Result<u8, &'static str> {
     text.trim()
         .trim_end_matches('%')

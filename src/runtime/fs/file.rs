@@ -1,4 +1,4 @@
-//! [`File`]: an open file of the kernel or of a mounted file system.
+//! [`File`]: an open file, either in the kernel's file system or in one that the simulator has mounted.
 
 use super::mount::{MountedFile, mounted};
 use std::fs;
@@ -12,7 +12,7 @@ pub struct File(Handle);
 
 enum Handle {
     Kernel(fs::File),
-    /// With the position of sequential reads and writes.
+    /// A simulated file, with the position of sequential reads and writes.
     Mounted(Box<dyn MountedFile>, AtomicU64),
 }
 
@@ -23,7 +23,7 @@ impl From<fs::File> for File {
 }
 
 impl File {
-    /// `None` in a simulation.
+    /// The file descriptor, or `None` in a simulation.
     pub fn descriptor(&self) -> Option<std::os::fd::RawFd> {
         if let Handle::Kernel(file) = &self.0 { Some(std::os::fd::AsRawFd::as_raw_fd(file)) } else { None }
     }
@@ -71,7 +71,8 @@ impl File {
         Ok(opened)
     }
 
-    /// Locks a file whose content nobody else wants: it has no lock, no other name and no write protection.
+    /// Locks a file exclusively if nothing else needs its content: it has no lock, no other name and no write
+    /// protection.
     pub fn claim(path: &Path) -> Option<File> {
         let is_ours = |it: fs::Metadata| it.is_file() && it.nlink() == 1 && !it.permissions().readonly();
         if mounted().is_none() && !path.symlink_metadata().is_ok_and(is_ours) {
@@ -99,7 +100,7 @@ impl File {
         }
     }
 
-    /// `None` for a simulated file.
+    /// The kernel's file, or `None` for a simulated one.
     pub(crate) fn in_kernel(&self) -> Option<&std::fs::File> {
         match &self.0 {
             Handle::Kernel(file) => Some(file),

@@ -1,4 +1,5 @@
-//! The other side of `server`: a blocking HTTP client for `quorate ctl`. It speaks only what our server does.
+//! A blocking HTTP client for the admin endpoint, used by `quorate ctl`. It supports only what that server
+//! does.
 
 use super::connection::Connection;
 use super::message::HEAD_BYTES_MAX;
@@ -19,7 +20,8 @@ pub const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum size of a response, in bytes.
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
-/// What it takes to reach the admin endpoints of a cluster, apart from the token for changes.
+/// The TLS settings and read token for a cluster's admin endpoints. The token for changes is passed
+/// separately.
 #[derive(Clone, Default, Debug)]
 pub struct Access {
     /// `None` for plain HTTP.
@@ -28,7 +30,7 @@ pub struct Access {
     pub read_token: Option<Token>,
 }
 
-/// A node or a command talks to one cluster, from many places.
+/// Global, because a node or command talks to only one cluster, but from many places in the code.
 static ACCESS: Mutex<Access> = Mutex::new(Access { tls: None, read_token: None });
 
 impl Access {
@@ -36,7 +38,7 @@ impl Access {
     pub fn install(self) {
         *lock(&ACCESS) = self;
     }
-    /// The one that was installed last.
+    /// The access that was installed last.
     pub fn current() -> Access {
         lock(&ACCESS).clone()
     }
@@ -53,7 +55,7 @@ pub struct ClientOf<S> {
     wait: Duration,
     token: Option<Token>,
     keeps_alive: bool,
-    /// Holds the connection of the last read.
+    /// The kept-alive connection of the last read.
     idle: Mutex<Option<Agent>>,
 }
 
@@ -66,7 +68,7 @@ pub struct Reply {
     pub body: String,
 }
 
-/// Why nothing useful came back.
+/// Why a request failed.
 #[derive(thiserror::Error, Debug)]
 pub enum ClientError {
     /// The connection could not be established.
@@ -87,7 +89,7 @@ pub enum ClientError {
         /// The underlying I/O error.
         error: io::Error,
     },
-    /// The answer to a request that changes something did not come.
+    /// A request that changes something got no reply, so its outcome is unknown.
     #[error(
         "{address} did not answer the request: {error}; it may have taken effect, so check `quorate ctl status`"
     )]
@@ -97,7 +99,7 @@ pub enum ClientError {
         /// The underlying I/O error.
         error: io::Error,
     },
-    /// Something else listens there.
+    /// Some other service listens at the address.
     #[error(
         "{address} is not a Quorate admin endpoint: {why}; use the node's admin.listen address, not its client or peer port"
     )]
@@ -107,7 +109,7 @@ pub enum ClientError {
         /// What was unexpected about the response.
         why: String,
     },
-    /// The node answered that it will not or cannot.
+    /// The node replied with an error status.
     #[error("{address} answered {status}: {body}")]
     Refused {
         /// The address of the admin endpoint.
@@ -120,7 +122,7 @@ pub enum ClientError {
 }
 
 impl<S: DeserializeOwned> ClientOf<S> {
-    /// For `host:port`, with or without `http://` before it. A request may take `wait`.
+    /// Creates a client for `host:port`, with or without `http://` before it. Each request may take `wait`.
     pub fn new(address: &str, wait: Duration, token: Option<Token>) -> Self {
         Self {
             status: PhantomData,
@@ -154,27 +156,29 @@ impl<S: DeserializeOwned> ClientOf<S> {
         serde_json::from_str(&reply.body).map_err(|error| self.foreign(format!("/statusz: {error}")))
     }
 
-    /// `GET path`: its reply, if that is a success.
+    /// Sends `GET path`. A status other than success is an error.
     pub fn get(&self, path: &str) -> Result<Reply, ClientError> {
         accept(&self.address, self.exchange("GET", path, &[])?)
     }
 
-    /// `GET path`, whatever the status: `/readyz` says why with 503.
+    /// Sends `GET path`, and returns the reply whatever its status. For example, `/readyz` gives its reason
+    /// with 503.
     pub fn look(&self, path: &str) -> Result<Reply, ClientError> {
         self.exchange("GET", path, &[])
     }
 
-    /// `POST path` with the token. When the answer is lost, it may have been done.
+    /// Sends `POST path` with the token. If the reply is lost, the request may still have taken effect.
     pub fn post(&self, path: &str) -> Result<Reply, ClientError> {
         self.post_body(path, &[])
     }
 
-    /// `POST path` with the token and that body. When the answer is lost, it may have been done.
+    /// Like `post`, with a body.
     pub fn post_body(&self, path: &str, body: &[u8]) -> Result<Reply, ClientError> {
         accept(&self.address, self.exchange("POST", path, body).map_err(of_change)?)
     }
 
-    /// `POST path` with the token, for a response whose body ends with the connection. Each read of the body may take `wait`.
+    /// Sends `POST path` with the token, for a response whose body ends with the connection. Each read of the
+    /// body may take `wait`.
     pub fn post_streaming(&self, path: &str, body: &[u8]) -> Result<impl Read + Send + use<S>, ClientError> {
         let connection = self.open()?;
         let each_read = connection.each_read.clone();
@@ -199,7 +203,7 @@ impl<S: DeserializeOwned> ClientOf<S> {
         if self.access.tls.is_some() {
             return attempt(token);
         }
-        // In plaintext, a read shows a token only to an endpoint that refuses it without one.
+        // Without TLS, a read sends a token only if the endpoint has refused the request without one.
         match attempt(None)? {
             Reply { status: 401 | 403, .. } if token.is_some() => attempt(token),
             reply => Ok(reply),
@@ -252,7 +256,7 @@ impl<S: DeserializeOwned> ClientOf<S> {
     }
 
     fn reply(&self, response: Response<Body>) -> Result<Reply, ClientError> {
-        // Without a length, a reply that was cut would look complete.
+        // Without a length, a truncated reply would look complete.
         if response.version() != Version::HTTP_11 || !response.headers().contains_key("Content-Length") {
             return Err(self.foreign("its reply is not HTTP/1.1 with a Content-Length".into()));
         }
@@ -314,7 +318,7 @@ pub fn accept(address: &str, reply: Reply) -> Result<Reply, ClientError> {
     Err(ClientError::Refused { address: address.into(), status: reply.status, body })
 }
 
-/// The error of a request that changes something: without a reply, its outcome is unknown.
+/// Converts the error of a request that changes something. Without a reply, its outcome is unknown.
 pub fn of_change(error: ClientError) -> ClientError {
     match error {
         ClientError::Broken { address, error } => ClientError::Unknown { address, error },
@@ -348,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_whole_reply_is_one_and_no_redirect_is_followed() {
+    fn only_a_complete_reply_is_accepted_and_no_redirect_is_followed() {
         let whole = b"HTTP/1.1 302 Found\r\nLocation: /b\r\ncontent-length: 3\r\n\r\nabc";
         assert_eq!(answered_with(whole).look("/a?b=< >").unwrap(), Reply { status: 302, body: "abc".into() });
         for end in 0..whole.len() {
@@ -402,7 +406,7 @@ mod tests {
         let client = Client::new(&listener.local_addr().unwrap().to_string(), Duration::from_secs(5), None);
         let reset = std::thread::spawn(move || {
             for _ in 0..2 {
-                // Closed with bytes unread: the other side is told that the connection is reset.
+                // Closing with unread bytes resets the connection for the client.
                 let (mut stream, _) = listener.accept().unwrap();
                 stream.read_exact(&mut [0; 1]).unwrap();
             }
@@ -413,13 +417,13 @@ mod tests {
     }
 
     #[test]
-    fn whoever_sends_a_byte_now_and_then_holds_nobody_for_longer_than_a_request_may_take() {
+    fn a_server_that_trickles_bytes_cannot_extend_the_request_timeout() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let drips = std::thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();
             let reply = format!("HTTP/1.1 200 OK\r\nContent-Length: 40\r\n\r\n{:40}", "");
-            // It gives up when the other side has hung up.
+            // The server stops when the client has hung up.
             reply.bytes().all(|byte| {
                 std::thread::sleep(Duration::from_millis(20));
                 stream.write_all(&[byte]).is_ok()
@@ -431,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_there_is_told_with_the_address() {
+    fn a_refused_connection_is_reported_with_the_address() {
         // A port that was free a moment ago and that nobody listens on.
         let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let client = Client::new(&format!("http://127.0.0.1:{port}/"), Duration::from_secs(5), None);

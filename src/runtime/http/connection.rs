@@ -32,7 +32,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Connects. The first request, from now on, may take `wait`.
+    /// Connects. The connection and the first request together may take `wait`.
     pub fn open(address: &str, tls: Option<&Connector>, wait: Duration) -> io::Result<Connection> {
         let until = Instant::now() + wait;
         let mut stream = Err(io::Error::new(ErrorKind::NotFound, "the host name resolves to no address"));
@@ -72,12 +72,13 @@ impl Connection {
         };
         let mut stream = rustls::Stream::new(tls, &mut self.socket);
         if let Err(error) = stream.write_all(&request).and_then(|()| stream.flush()) {
-            // An endpoint that refuses a certificate may close before the request is written, and has then said why.
+            // An endpoint that refuses a certificate may close before the request is written. Its TLS alert
+            // then gives the reason.
             let alert = tls.read_tls(&mut self.socket).ok().and_then(|_| tls.process_new_packets().err());
             return Err(alert.map_or(error, io::Error::other));
         }
         match stream.read(input) {
-            // Replies and backups carry their own lengths, so a cut is noticed without close_notify.
+            // Replies and backups carry their own lengths, so truncation is noticed without close_notify.
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => Ok(0),
             other => other,
         }
@@ -102,7 +103,8 @@ impl Transport for Connection {
         self.is_answered = true;
         Ok(0 < amount)
     }
-    /// Asked only to decide whether to reuse the connection. If it is closed, the client repeats the read on a new one.
+    /// Called only to decide whether to reuse the connection. If it is closed, the client repeats the read on
+    /// a new one.
     fn is_open(&mut self) -> bool {
         true
     }
@@ -156,7 +158,8 @@ impl Write for Timed {
     }
 }
 
-/// Never zero, which sockets do not accept as a timeout.
+/// The time left until `until`, or a timeout error. It is never zero, which sockets do not accept as a
+/// timeout.
 fn left(until: Instant) -> io::Result<Duration> {
     let left = until.checked_duration_since(Instant::now()).filter(|left| !left.is_zero());
     left.ok_or_else(|| ErrorKind::TimedOut.into())

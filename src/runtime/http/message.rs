@@ -1,21 +1,23 @@
-//! HTTP/1.1 as bytes: a strict reader of requests, a writer of responses. No sockets here (see `server`).
+//! Parses HTTP/1.1 requests strictly, and encodes responses. It uses no sockets (see `server`).
 //!
-//! `httparse` reads the syntax. What RFC 9112 lets a server refuse is refused too, because leniency allows request smuggling.
+//! `httparse` reads the syntax. Everything that RFC 9112 lets a server refuse is refused too, because
+//! leniency allows request smuggling.
 
 use quorate_catalog::CATALOG_BYTES_MAX;
 use std::fmt::Write;
 
-/// Longest head of a request: its first line and its fields.
+/// The maximum size of a request's head, which is its request line and header fields.
 pub const HEAD_BYTES_MAX: usize = 8 * 1024;
-/// Longest body of all: one queued write of the largest size must fit.
+/// The maximum size of a body that carries queued writes. One queued write of the largest size must fit.
 pub const LARGE_BODY_BYTES_MAX: usize = CATALOG_BYTES_MAX + BODY_BYTES_MAX;
-/// Longest body of any request: a batch of `quorate restore-class`, or an eventual replica's answer in a handover.
+/// The maximum size of any body. It applies to a batch of `quorate restore-class`, and to an eventually
+/// consistent replica's answer in a handover.
 pub const ANY_BODY_BYTES_MAX: usize = quorate_core::limits::BATCH_BYTES_MAX;
-/// Longest body of a request. One that carries a catalog may have `CATALOG_BYTES_MAX`.
+/// The maximum size of an ordinary body. One that carries a catalog may have `CATALOG_BYTES_MAX`.
 pub const BODY_BYTES_MAX: usize = 64 * 1024;
-/// Most fields of a head.
+/// The maximum number of header fields.
 const FIELDS_MAX: usize = 64;
-/// Longest method that anybody has registered, rounded up.
+/// The length of the longest registered HTTP method, rounded up.
 const METHOD_BYTES_MAX: usize = 20;
 
 /// A page may load only this endpoint's own files, cannot be framed, and cannot turn a string into markup or code.
@@ -35,12 +37,11 @@ pub enum Method {
     Delete,
 }
 
-/// A request's head.
+/// An HTTP request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Request {
-    /// What is to be done.
     pub method: Method,
-    /// To what: the part of the target before `?`.
+    /// The part of the target before `?`.
     pub path: String,
     /// The part after `?`; empty without one.
     pub query: String,
@@ -50,16 +51,17 @@ pub struct Request {
     pub host: Option<String>,
     /// The `Origin` header, with which a browser names the site that has caused the request.
     pub origin: Option<String>,
-    /// How many bytes follow the head.
+    /// The length of the body, from `Content-Length`.
     pub body_bytes: usize,
-    /// They, once they have come.
+    /// The body, once it has arrived.
     pub body: Vec<u8>,
-    /// Whether the client wants to go on with this connection.
+    /// Whether the client wants to keep the connection open.
     pub keep_alive: bool,
 }
 
 impl Request {
-    /// The value of `name` in the query, `""` when it has none. No percent-decoding: our values need none.
+    /// The value of `name` in the query, or `""` if it has no value. There is no percent-decoding, because no
+    /// parameter needs it.
     pub fn parameter(&self, name: &str) -> Option<&str> {
         self.query.split('&').find_map(|pair| {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -68,22 +70,22 @@ impl Request {
     }
 }
 
-/// Why bytes are no request of ours.
+/// Why a request is rejected.
 #[derive(thiserror::Error, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Malformed {
     /// The request is not valid HTTP.
     #[error("malformed request: {0}")]
     Syntax(&'static str),
-    /// The head does not end in time.
+    /// The request's head exceeds the size limit.
     #[error("the header is longer than {HEAD_BYTES_MAX} bytes or {FIELDS_MAX} fields")]
     HeadTooLarge,
     /// The body is too long.
     #[error("the body is longer than {BODY_BYTES_MAX} bytes")]
     BodyTooLarge,
-    /// A method that is not ours.
+    /// The method is not supported.
     #[error("only GET, HEAD and POST are supported, and DELETE for /groups/NAME")]
     Method,
-    /// A body whose length is not told beforehand.
+    /// The body's length is not given in advance.
     #[error("Transfer-Encoding is not supported; send Content-Length")]
     TransferCoding,
     /// The HTTP version is not supported.
@@ -92,7 +94,7 @@ pub enum Malformed {
 }
 
 impl Malformed {
-    /// The status that tells it.
+    /// The HTTP status code for this error.
     pub fn status(self) -> u16 {
         match self {
             Malformed::Syntax(_) => 400,
@@ -104,7 +106,8 @@ impl Malformed {
     }
 }
 
-/// Reads a head from the front of `bytes`: the request and the head's length, or nothing while it is not whole.
+/// Parses a request's head from the start of `bytes`. Returns the request and the head's length, or `None`
+/// while the head is incomplete.
 pub fn parse(bytes: &[u8]) -> Result<Option<(Request, usize)>, Malformed> {
     let window = &bytes[..bytes.len().min(HEAD_BYTES_MAX)];
     let mut headers = [httparse::EMPTY_HEADER; FIELDS_MAX];
@@ -152,7 +155,8 @@ pub fn parse(bytes: &[u8]) -> Result<Option<(Request, usize)>, Malformed> {
     if limit < body_bytes {
         return Err(Malformed::BodyTooLarge);
     }
-    // A browser repeats Basic credentials even in a request that another site has caused, so they must change nothing.
+    // A browser sends Basic credentials even with a request that another site has caused, so they must not
+    // authorise changes.
     let only_reads = matches!(method, Method::Get | Method::Head) || path == "/data";
     let bearer = fields.bearer.or(fields.password.filter(|_| only_reads));
     let Fields { host, origin, .. } = fields;
@@ -187,7 +191,7 @@ fn explain(error: httparse::Error, head: &[u8]) -> Malformed {
     }
 }
 
-/// The fields that mean something to us.
+/// The header fields that the server interprets.
 #[derive(Default)]
 struct Fields {
     hosts: usize,
@@ -241,7 +245,7 @@ fn length(value: &[u8]) -> Result<usize, Malformed> {
         return Err(Malformed::Syntax("Content-Length is not a number"));
     }
     let length = std::str::from_utf8(value).ok().and_then(|text| text.parse::<usize>().ok());
-    // All digits, so what cannot be read is too large for a number, and so for us.
+    // The value is all digits, so a parse error means that it is too large.
     length.filter(|length| *length <= ANY_BODY_BYTES_MAX).ok_or(Malformed::BodyTooLarge)
 }
 
@@ -271,26 +275,24 @@ fn basic_password(value: &[u8]) -> Option<String> {
 /// An HTTP response.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Response {
-    /// The status code.
     pub status: u16,
     /// The value of the `Content-Type` header.
     pub content_type: &'static str,
-    /// The response body.
     pub body: String,
 }
 
 impl Response {
-    /// Words for a person.
+    /// A plain-text response.
     pub fn text(status: u16, body: impl Into<String>) -> Response {
         Response { status, content_type: "text/plain; charset=utf-8", body: body.into() }
     }
 
-    /// A value for a program.
+    /// A JSON response.
     pub fn json(status: u16, value: &serde_json::Value) -> Response {
         Response { status, content_type: "application/json", body: format!("{value:#}\n") }
     }
 
-    /// As bytes. `Content-Length` tells the body's length even when the body is left out (HEAD).
+    /// Encodes the response. `Content-Length` gives the body's length even if the body is left out (HEAD).
     pub fn to_bytes(&self, keep_alive: bool, with_body: bool) -> Vec<u8> {
         let mut head = String::with_capacity(256 + self.body.len());
         let connection = if keep_alive { "keep-alive" } else { "close" };
@@ -389,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_quite_a_request_is_refused_with_the_right_status() {
+    fn a_malformed_request_is_refused_with_the_right_status() {
         let long = format!("GET /{} HTTP/1.1\r\nHost: a\r\n\r\n", "x".repeat(HEAD_BYTES_MAX));
         let many = format!("GET / HTTP/1.1\r\nHost: a\r\n{}\r\n", "A: b\r\n".repeat(FIELDS_MAX));
         let cases: [(u16, &str); 30] = [
@@ -431,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn a_response_tells_its_length_with_and_without_body() {
+    fn a_response_states_its_length_with_and_without_a_body() {
         let response = Response::text(200, "hello\n");
         let whole = String::from_utf8(response.to_bytes(true, true)).unwrap();
         assert!(whole.starts_with("HTTP/1.1 200 OK\r\nContent-Type: text/plain; charset=utf-8\r\n"));
@@ -454,7 +456,7 @@ mod tests {
         }
 
         #[test]
-        fn a_sound_request_with_flipped_bytes_is_survived(
+        fn a_valid_request_with_flipped_bytes_does_not_panic(
             flips in proptest::collection::vec((0usize..120, any::<u8>()), 1..6)
         ) {
             let text = "POST /a?b=c HTTP/1.1\r\nHost: a\r\nContent-Length: 12\r\nAuthorization: Bearer abc\r\n\r\n";

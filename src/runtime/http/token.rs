@@ -1,7 +1,9 @@
-//! The bearer token that lets a request change something. It lives in a file that only its owner may read.
+//! The bearer token that authorises changes through the admin endpoint. It is stored in a file that only its
+//! owner may read.
 //!
-//! In a zero-trust cluster the operator's file also holds a signing key. Each endpoint is shown the signature of its own address, which
-//! is useless at any other. The shared token comes first in both, for a node that does not know the key yet.
+//! In a zero-trust cluster, the operator's file also holds a signing key. Each endpoint is sent the signature
+//! of its own address, which is useless at any other. The shared token comes first in both forms, for a node
+//! that does not know the key yet.
 //!
 //! ```text
 //! operator.token   SHARED~key~SEED
@@ -19,24 +21,24 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};
 use zeroize::Zeroizing;
 
-/// The secret. Neither printed nor compared with `==`.
+/// A secret token. It can neither be printed nor compared with `==`.
 #[derive(Clone)]
 pub struct Token {
     text: Zeroizing<String>,
-    /// Set by a reload. All clones then stand for this one.
+    /// Set by a reload. All clones of the token then stand for this successor.
     successor: Arc<OnceLock<Token>>,
 }
 
-/// The tokens that follow their files.
+/// The tokens that are reloaded when their files change, by path.
 static FOLLOWED: Mutex<SortedMap<PathBuf, Token>> = Mutex::new(SortedMap::new());
 
-/// Shortest token that is accepted, in characters: 128 bits in hexadecimal.
+/// The minimum length of a token, in characters: 128 bits in hexadecimal.
 const TEXT_BYTES_MIN: usize = 32;
 const TEXT_BYTES_MAX: usize = 512;
 const BEFORE_KEY: &str = "~key~";
 const BEFORE_SIGNATURE: &str = "~signed~";
 
-/// Why there is no token.
+/// Why a token cannot be read or written.
 #[derive(thiserror::Error, Debug)]
 pub enum TokenError {
     /// The file cannot be read or written.
@@ -47,7 +49,7 @@ pub enum TokenError {
         /// The underlying I/O error.
         error: io::Error,
     },
-    /// Others may read the file.
+    /// Other users may access the file.
     #[error("the admin token file {} is accessible to other users (mode {mode:04o}); run: chmod 600 {}", path.display(), path.display())]
     Open {
         /// The path of the token file.
@@ -55,7 +57,7 @@ pub enum TokenError {
         /// The file's permission bits.
         mode: u32,
     },
-    /// The file holds something else.
+    /// The file does not hold a valid token.
     #[error("the admin token file {} must hold one line of {TEXT_BYTES_MIN} to {TEXT_BYTES_MAX} printable ASCII characters without spaces (it has {len} bytes); restore the file that `quorate init` wrote", path.display())]
     Malformed {
         /// The path of the token file.
@@ -76,7 +78,7 @@ impl Token {
         write(path, from_entropy(random))
     }
 
-    /// Reads the token, if nobody but the owner can.
+    /// Reads the token. Fails if users other than the owner can access the file.
     pub fn read(path: &Path) -> Result<Token, TokenError> {
         let failed = |error| TokenError::Io { path: path.to_path_buf(), error };
         let mode = fs::metadata(path).map_err(failed)?.permissions().mode() & 0o7777;
@@ -92,15 +94,15 @@ impl Token {
         Ok(Token { text, successor: Arc::default() })
     }
 
-    /// Whether `other` is the token. Takes the same time wherever they differ, and whatever the length of the token: digests under
-    /// a fixed key are compared whole.
+    /// Whether `other` is this token. It compares their digests in constant time, so the timing reveals
+    /// neither the token's length nor where they differ.
     pub fn matches(&self, other: &str) -> bool {
         let [mine, theirs] = [self.reveal(), other].map(|text| blake3::hash(shared_part(text).as_bytes()));
         // blake3's equality is constant-time.
         mine == theirs
     }
 
-    /// For the client that has to show it.
+    /// The token's text, for a client that must send it.
     pub fn reveal(&self) -> &str {
         &self.newest().text
     }
@@ -161,7 +163,7 @@ pub fn key_in(token: &Token) -> Option<SigningKey> {
     SigningKey::parse(token.reveal().rsplit_once(BEFORE_KEY)?.1).ok()
 }
 
-/// What to show to the endpoint at `address`.
+/// The bearer value to send to the endpoint at `address`.
 pub fn bearer(token: &Token, address: &str) -> String {
     let signature =
         key_in(token).map(|key| format!("{BEFORE_SIGNATURE}{}", to_hex(&key.sign(&statement(address)).0)));
@@ -206,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_token_is_refused() {
+    fn an_invalid_token_file_is_refused() {
         let scratch = Scratch::new("token-malformed");
         let path = scratch.path().join("token");
         for text in ["", "short", "0123456789abcdef0123456789abcd ef", "0123456789abcdef\n0123456789abcdef"] {

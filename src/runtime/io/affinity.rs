@@ -1,12 +1,13 @@
-//! Pinning threads to cores.
+//! Pins threads to CPU cores.
 //!
-//! Only when every thread of the machine's Quorate processes can have a core of its own: two pinned threads on one core, with
-//! another idle, are worse than none pinned. The caller knows how many there are and says so.
+//! Threads should be pinned only if every thread of the machine's Quorate processes can have its own core.
+//! Two pinned threads on one core, while another is idle, are worse than no pinning. The caller supplies the
+//! number of threads.
 
 use quorate_core::base::lock;
 use std::sync::Mutex;
 
-/// Such a thread gets about a tenth of a core that another wants too.
+/// A thread with this niceness gets about a tenth of a contended core.
 const BACKGROUND_NICENESS: i32 = 10;
 
 static PINNED: Mutex<Vec<usize>> = Mutex::new(Vec::new());
@@ -16,13 +17,14 @@ pub fn cores() -> Vec<usize> {
     core_affinity::get_core_ids().unwrap_or_default().into_iter().map(|core| core.id).collect()
 }
 
-/// Which core each of `threads` threads gets, the first being the `first`-th of the allowed ones; `None` when cores do not suffice.
+/// Assigns a core to each of `threads` threads, starting at index `first` of `allowed`. Returns `None` if
+/// there are too few cores.
 pub fn plan(allowed: &[usize], first: usize, threads: usize) -> Option<Vec<usize>> {
     let end = first.checked_add(threads)?;
     allowed.get(first..end).map(<[usize]>::to_vec)
 }
 
-/// Pins the calling thread. False when the kernel refuses.
+/// Pins the calling thread. Returns false if the kernel refuses.
 pub fn pin(core: usize) -> bool {
     lock(&PINNED).push(core);
     core_affinity::set_for_current(core_affinity::CoreId { id: core })
@@ -38,7 +40,7 @@ fn process_cores() -> Vec<usize> {
     }
 }
 
-/// Gives the calling thread these cores. If the kernel refuses, the thread stays as it was.
+/// Restricts the calling thread to these cores. If the kernel refuses, its affinity stays unchanged.
 fn set_cores(cores: &[usize]) {
     // SAFETY: all zeros are an empty set, and every added core is within its size.
     unsafe {

@@ -6,9 +6,10 @@
 use std::io;
 use std::sync::Arc;
 
-/// What direct I/O asks of memory, offsets and lengths, in bytes. Devices with 512-byte sectors accept it too.
+/// The alignment that direct I/O requires of memory, offsets and lengths, in bytes. Devices with 512-byte
+/// sectors accept it too.
 pub const ALIGN: usize = 4096;
-/// Bytes of a transparent huge page where pages have 4 KiB.
+/// The size of a transparent huge page on systems with 4 KiB pages.
 pub(super) const HUGE_PAGE: usize = 2 << 20;
 
 /// A page-aligned block of memory.
@@ -33,7 +34,7 @@ struct Block {
     _bytes: [u8; ALIGN],
 }
 
-/// Anonymous memory that is given back with the last part of it.
+/// An anonymous mapping, which is unmapped when its last part is dropped.
 struct Mapping {
     address: usize,
     len: usize,
@@ -41,7 +42,7 @@ struct Mapping {
 
 impl Drop for Mapping {
     fn drop(&mut self) {
-        // SAFETY: it was mapped so, and no part is left.
+        // SAFETY: these are the address and length of the mapping, and no part of it is in use any more.
         unsafe { libc::munmap(self.address as *mut libc::c_void, self.len) };
     }
 }
@@ -50,7 +51,7 @@ impl Mapping {
     /// Maps `len` zeroed bytes at a page boundary.
     fn new(len: usize) -> io::Result<(Arc<Mapping>, *mut libc::c_void)> {
         let (access, flags) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
-        // SAFETY: the kernel chooses the place, so nothing is replaced.
+        // SAFETY: the kernel chooses the address, so no existing mapping is replaced.
         let start = unsafe { libc::mmap(std::ptr::null_mut(), len, access, flags, -1, 0) };
         if start == libc::MAP_FAILED {
             return Err(io::Error::last_os_error());
@@ -71,14 +72,15 @@ impl AlignedMemory {
         AlignedMemory(Backing::Heap(vec![Block { _bytes: [0; ALIGN] }; bytes.div_ceil(ALIGN)].into()))
     }
 
-    /// One huge page of zeros in parts of `len` bytes, a multiple of [`ALIGN`]. It takes memory once a part is touched. Where the kernel
-    /// has no huge page to give the parts are ordinary memory; where it has no memory there are none.
+    /// Splits one zeroed huge page into parts of `len` bytes, a multiple of [`ALIGN`]. It takes memory once a
+    /// part is touched. If the kernel has no huge page, the parts are ordinary memory. If it has no memory,
+    /// the result is empty.
     pub(super) fn parts_of_huge_page(len: usize) -> Vec<AlignedMemory> {
         assert!(len.is_multiple_of(ALIGN));
-        // Twice as much has an aligned huge page in it; the rest is never touched.
+        // A mapping of twice the size contains an aligned huge page. The rest is never touched.
         let Ok((mapping, start)) = Mapping::new(2 * HUGE_PAGE) else { return Vec::new() };
         let page = start.map_addr(|address| address.next_multiple_of(HUGE_PAGE));
-        // SAFETY: the page lies within the mapping. Failing only leaves its pages small.
+        // SAFETY: the huge page is within the mapping. A failure only leaves its pages small.
         unsafe { libc::madvise(page, HUGE_PAGE, libc::MADV_HUGEPAGE) };
         let part = |number: usize| {
             let start = page.cast::<u8>().wrapping_add(number * len);
@@ -98,7 +100,8 @@ impl AlignedMemory {
             Backing::Heap(blocks) => (blocks.as_ptr().cast(), blocks.len() * ALIGN),
             Backing::Part { start, len, .. } => (start.cast_const(), *len),
         };
-        // SAFETY: blocks are plain bytes without padding, one after another; a part's bytes are mapped, and its own.
+        // SAFETY: the blocks are contiguous plain bytes without padding. A part's bytes are mapped, and no
+        // other part overlaps them.
         unsafe { std::slice::from_raw_parts(start, len) }
     }
     /// Returns the whole allocation, mutably.

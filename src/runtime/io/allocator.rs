@@ -21,7 +21,8 @@ fn is_small(bytes: usize) -> bool {
 #[inline(always)]
 fn small() -> MiMalloc {
     RELEASE.get_or_init(|| {
-        // `huge_pages` has the reason. The crate's feature `no_thp` would turn them off for the whole process.
+        // Keep mimalloc from using transparent huge pages, for the reason given in `huge_pages`. The crate's
+        // feature `no_thp` would turn them off for the whole process.
         mimalloc::option_set(mimalloc::sys::mi_option_allow_thp, 0);
         || mimalloc::collect(true)
     });

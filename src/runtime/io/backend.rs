@@ -1,12 +1,12 @@
-//! Whether this process does its I/O with io_uring or with epoll.
+//! Chooses whether this process does its I/O with io_uring or with epoll.
 
 use super::{process, uring};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{LazyLock, OnceLock};
 
-/// Sets `io.backend`, also for programs without a configuration file.
+/// The environment variable that sets `io.backend`, also for programs without a configuration file.
 pub const VARIABLE: &str = "QUORATE_IO__BACKEND";
-/// glommio starts with no less locked memory, though it uses a third of it.
+/// The minimum limit on locked memory with which glommio starts, although it uses only a third of it.
 pub const MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
 
 static SETTING: OnceLock<String> = OnceLock::new();
@@ -23,7 +23,7 @@ static REFUSAL: LazyLock<Option<String>> = LazyLock::new(|| {
         .or_else(|| process::memlock().filter(|limit| *limit < MEMLOCK_BYTES_MIN).map(too_low))
 });
 
-/// Takes `io.backend`. It has no effect once a driver exists.
+/// Sets `io.backend`. It has no effect once a driver exists.
 pub fn choose(setting: &str) {
     SETTING.get_or_init(|| setting.into());
 }
@@ -32,7 +32,7 @@ fn setting() -> &'static str {
     SETTING.get_or_init(|| std::env::var(VARIABLE).unwrap_or_default().trim().to_ascii_lowercase())
 }
 
-/// Why `auto` has come to mean epoll, if it has.
+/// Why `auto` has fallen back to epoll, if it has.
 pub fn refusal() -> Option<&'static str> {
     if matches!(setting(), "uring" | "epoll") { None } else { REFUSAL.as_deref() }
 }

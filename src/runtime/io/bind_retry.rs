@@ -4,13 +4,13 @@ use super::wait;
 use std::io;
 use std::time::Duration;
 
-/// For how long a taken address is tried again.
+/// How long to keep retrying an address that is in use.
 const ADDRESS_WAIT: Duration = Duration::from_secs(5);
 /// The pause between two attempts.
 const ADDRESS_PAUSE: Duration = Duration::from_millis(10);
 
-/// Tries again while the address is taken: the kernel lets go of a ring's sockets a little after its process has ended, and a node
-/// that is started again at once would meet its own former life.
+/// Retries while the address is in use. The kernel releases an io_uring's sockets shortly after its process
+/// has ended, so a node that restarts at once would collide with its previous run.
 pub fn with_retries<T>(begin: impl FnMut() -> io::Result<T>) -> io::Result<T> {
     let is_in_use = |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse;
     wait::poll(ADDRESS_WAIT, ADDRESS_PAUSE, begin, |result| !result.as_ref().is_err_and(is_in_use))
@@ -21,7 +21,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_taken_address_is_tried_again() {
+    fn only_an_address_in_use_is_retried() {
         let mut tries = 0;
         let freed = with_retries(|| {
             tries += 1;

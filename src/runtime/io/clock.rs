@@ -6,10 +6,10 @@
 use quorate_core::base::{Instant, Stamp};
 use std::sync::atomic::{AtomicI64, Ordering};
 
-/// By how many milliseconds this process's wall clock is wrong on purpose; zero unless a test of clocks set it.
+/// The deliberate error of this process's wall clock, in milliseconds. Zero unless a test has set it.
 static SKEW_MS: AtomicI64 = AtomicI64::new(0);
 
-/// Nanoseconds of the machine's monotonic clock.
+/// Reads the machine's monotonic clock, in nanoseconds.
 pub fn monotonic() -> Instant {
     let time = read(libc::CLOCK_MONOTONIC);
     Instant(time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64)
@@ -21,15 +21,15 @@ pub(super) fn suspended() -> std::time::Duration {
     Instant(boot.tv_sec as u64 * 1_000_000_000 + boot.tv_nsec as u64).since(monotonic())
 }
 
-/// Milliseconds of the machine's wall clock; it may step in both directions.
+/// Reads the machine's wall clock, in milliseconds. It may jump in either direction.
 pub fn wall() -> Stamp {
     let time = read(libc::CLOCK_REALTIME);
     let right = time.tv_sec as u64 * 1_000 + time.tv_nsec as u64 / 1_000_000;
     Stamp(right.saturating_add_signed(SKEW_MS.load(Ordering::Relaxed)))
 }
 
-/// Puts this process's wall clock forward by so many milliseconds, or back. The monotonic clock stays right, as it does on a machine
-/// whose clock was set wrongly.
+/// Shifts this process's wall clock forward or back. The monotonic clock is unaffected, as on a machine whose
+/// clock was set wrongly.
 pub fn skew_wall(milliseconds: i64) {
     SKEW_MS.store(milliseconds, Ordering::Relaxed);
 }

@@ -15,11 +15,11 @@ use std::sync::Arc;
 
 pub use super::aligned::ALIGN;
 
-/// A socket, named by the driver. Never reused while a completion of it may still come.
+/// The driver's handle for a socket. It is never reused while a completion for the socket may still arrive.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct Fd(pub u32);
 
-/// An open file, named by the driver.
+/// The driver's handle for an open file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct FileId(pub u32);
 
@@ -27,21 +27,21 @@ pub struct FileId(pub u32);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BufferId(pub u16);
 
-/// The caller's name for an operation: the agent's place on its thread, and whatever the agent likes.
+/// The caller's identifier for an operation, which comes back with its completion.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub struct Token {
-    /// Which agent of the thread hears of the completion.
+    /// The index of the agent, among those of its thread, that gets the completion.
     pub agent: u8,
-    /// The agent's own.
+    /// Any value that the agent chooses.
     pub value: u64,
 }
 
-/// Memory for files: aligned for direct I/O (`Driver::buffer`), with a length of its own. Zero-filled when new; what the last user
-/// left inside when recycled.
+/// A buffer for file I/O, aligned for direct I/O (`Driver::buffer`). A new one is zero-filled, and a recycled
+/// one keeps its old content.
 pub struct Buffer {
     /// Aligned to `ALIGN` bytes, `capacity` long.
     pub(crate) memory: AlignedMemory,
-    /// How many bytes count, from the start.
+    /// The number of valid bytes, from the start.
     pub len: usize,
     /// Index of the registered buffer, if it is one.
     pub(crate) registered: Option<u16>,
@@ -56,7 +56,7 @@ impl Buffer {
     pub fn capacity(&self) -> usize {
         self.memory.bytes().len()
     }
-    /// The bytes that count.
+    /// The valid bytes.
     pub fn bytes(&self) -> &[u8] {
         &self.memory.bytes()[..self.len]
     }
@@ -66,43 +66,48 @@ impl Buffer {
     }
 }
 
-/// Something for the kernel to do.
+/// An I/O operation. Each variant's comment names the `Outcome` with which it completes.
 pub enum Op {
-    /// Accept connections, again and again (multishot): `Accepted` each.
+    /// Accepts connections (multishot). Each completes with `Accepted`.
     Accept {
         /// A listening socket from `Driver::listen`.
         listener: Fd,
     },
-    /// Connect to a peer: `Connected`. A host name is looked up at once, which blocks; numbers and paths do not.
+    /// Connects to a peer, and completes with `Connected`. A host name is looked up at once, which blocks. IP
+    /// addresses and paths do not block.
     Connect {
         /// `host:port`, or a path (Unix socket).
         address: String,
     },
-    /// Receive, again and again (multishot): `Received` each; `Closed` at the end of the stream.
+    /// Receives data (multishot). Each portion completes with `Received`, and the end of the stream with
+    /// `Closed`.
     Receive {
         /// The socket to receive on.
         fd: Fd,
     },
-    /// Stop receiving on this socket: the multishot receive ends with `last`, after what had come by then. Used for back-pressure;
-    /// `Receive` starts it anew, once `Closed { stopped: true }` has come. Nothing happens when no receive is outstanding.
+    /// Stops receiving on this socket, for back-pressure. The multishot receive delivers what has already
+    /// arrived, and then ends with `last`. After `Closed { stopped: true }`, `Receive` can start it again.
+    /// Does nothing if no receive is outstanding.
     StopReceive {
         /// The socket to stop receiving on.
         fd: Fd,
     },
-    /// Send all the parts, in order and whole: `Sent`. At most one outstanding send a socket.
+    /// Sends all parts completely and in order, and completes with `Sent`. A socket may have only one
+    /// outstanding send.
     Send {
         /// The socket to send on.
         fd: Fd,
-        /// What to send; kept alive by the driver until it is done.
+        /// The data, which the driver keeps alive until the send is done.
         parts: Vec<Bytes>,
     },
-    /// Shut both directions down and forget the socket. Outstanding operations of it end with an error, and what was received and
-    /// not yet reaped is dropped. No completion.
+    /// Shuts down both directions and forgets the socket. Its outstanding operations end with an error, and
+    /// received data that was not yet reaped is dropped. There is no completion.
     Close {
         /// The socket to close.
         fd: Fd,
     },
-    /// Write `buffer` (its `len` bytes) at `offset`: `Written`, which gives the buffer back.
+    /// Writes the `len` bytes of `buffer` at `offset`, and completes with `Written`, which returns the
+    /// buffer.
     Write {
         /// The file to write to.
         file: FileId,
@@ -113,7 +118,8 @@ pub enum Op {
         /// Complete only when the bytes are on stable storage (`RWF_DSYNC`).
         durable: bool,
     },
-    /// Read into `buffer` up to `len` bytes from `offset`: `Read`, which gives the buffer back with what was read.
+    /// Reads up to `len` bytes from `offset` into `buffer`, and completes with `Read`, which returns the
+    /// buffer.
     Read {
         /// The file to read from.
         file: FileId,
@@ -124,14 +130,15 @@ pub enum Op {
         /// Holds at least `len` bytes.
         buffer: Buffer,
     },
-    /// Make a directory's entries durable (after a file was made, renamed or removed): `Synced`. On a file system with a journal this
-    /// waits for a commit, beside the loop.
+    /// Makes a directory's entries durable after a file was created, renamed or removed, and completes with
+    /// `Synced`. On a journaling file system this waits for a commit, without blocking the event loop.
     SyncDirectory {
         /// The directory to sync.
         path: std::path::PathBuf,
     },
-    /// Set space aside, so that the file is at least so long and reads as zeros where nothing was written: `Synced`, and durable with the
-    /// next durable write to it. Not every file system can.
+    /// Preallocates space, so that the file has at least this length and unwritten parts read as zeros.
+    /// Completes with `Synced`, but becomes durable only with the next durable write to the file. Not every
+    /// file system supports it.
     Allocate {
         /// The file to extend.
         file: FileId,
@@ -146,42 +153,42 @@ pub struct Completion {
     pub token: Token,
     /// The operation's result.
     pub outcome: Outcome,
-    /// The operation is over; false only for multishot operations that go on.
+    /// Whether the operation is over. False only for multishot operations that continue.
     pub last: bool,
 }
 
-/// What came of an operation.
+/// The result of an operation.
 pub enum Outcome {
-    /// A connection came in.
+    /// A connection was accepted.
     Accepted(Fd),
     /// A connection was made.
     Connected(Fd),
-    /// Bytes came in: read them with `Driver::received`, then give the buffer back with `Driver::recycle`.
+    /// Data has arrived. Read it with `Driver::received`, and then return the buffer with `Driver::recycle`.
     Received {
         /// The receive buffer that holds the bytes.
         buffer: BufferId,
-        /// How many bytes of it count.
+        /// The number of valid bytes in it.
         len: usize,
     },
-    /// The peer closed its side, or the receive was stopped (`StopReceive`; then `stopped`).
+    /// The peer closed its side, or `StopReceive` stopped the receive.
     Closed {
-        /// By `StopReceive`, not by the peer.
+        /// True if `StopReceive` ended the receive, and false if the peer did.
         stopped: bool,
     },
-    /// Everything was handed to the kernel. The vector comes back empty, for its capacity.
+    /// All data was handed to the kernel.
     Sent {
         /// The number of bytes sent.
         bytes: usize,
         /// The emptied vector, for reuse.
         parts: Vec<Bytes>,
     },
-    /// The buffer was written whole.
+    /// The buffer was written completely.
     Written(Buffer),
-    /// `buffer.len` bytes were read (fewer than asked at the end of the file).
+    /// `buffer.len` bytes were read. At the end of the file, that is fewer than requested.
     Read(Buffer),
-    /// The directory's entries are durable, or the space is there.
+    /// The directory's entries are durable, or the space is allocated.
     Synced,
-    /// It failed; file operations give their buffer back.
+    /// The operation failed. File operations return their buffer.
     Failed {
         /// The cause of the failure.
         error: io::Error,
@@ -193,11 +200,12 @@ pub enum Outcome {
 /// How a file is to be opened.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct OpenOptions {
-    /// Make it when it is not there.
+    /// Create the file if it does not exist.
     pub create: bool,
     /// Open the file for writing as well as reading.
     pub write: bool,
-    /// Past the page cache (`O_DIRECT`). When the file system refuses, the file is opened buffered and `Driver::is_direct` says so.
+    /// Bypass the page cache (`O_DIRECT`). If the file system refuses, the file is opened buffered, and
+    /// `Driver::is_direct` returns false.
     pub direct: bool,
 }
 
@@ -214,7 +222,7 @@ impl Doorbell for NoDoorbell {
     fn ring(&self) {}
 }
 
-/// Starts listening for `whom` on `address`; an error says so.
+/// Starts listening on `address`. `whom` names the expected clients in the error message.
 pub fn listen_for(whom: &str, address: &str, driver: &mut dyn Driver) -> io::Result<Fd> {
     driver.listen(address).map_err(|error| cannot_listen(whom, address, &error))
 }
@@ -226,17 +234,18 @@ pub(super) fn cannot_listen(whom: &str, address: &str, error: &io::Error) -> io:
 /// A connection on its way from one shard's driver to another's.
 #[derive(Debug)]
 pub enum Detached {
-    /// A socket of the kernel.
+    /// A kernel socket.
     Descriptor(std::os::fd::OwnedFd),
-    /// The name of a socket in a driver that serves all shards, as in the simulator.
+    /// A socket's handle in a driver that serves all shards, as in the simulator.
     Name(Fd),
 }
 
-/// The data plane's road to the kernel. One a core; the thread that made it uses it.
+/// The data plane's interface to the kernel. Each thread creates and uses its own.
 pub trait Driver {
-    /// This node's monotonic clock, read once a turn (`reap` and `park` refresh it).
+    /// This node's monotonic clock, read once per turn (`reap` and `park` refresh it).
     fn now(&self) -> Instant;
-    /// The monotonic clock, read anew: for timing what happens within a turn. Only leases and staleness bounds are decided by it.
+    /// A fresh reading of the monotonic clock, for timing within a turn. Only leases and staleness bounds
+    /// base decisions on it.
     fn fresh(&self) -> Instant {
         self.now()
     }
@@ -247,7 +256,8 @@ pub trait Driver {
     /// This node's wall clock, refreshed with `now`.
     fn clock(&self) -> Stamp;
 
-    /// Starts listening on `host:port`, or a path. Port 0 takes any; `local_address` tells which.
+    /// Starts listening on `host:port`, or on a path. Port 0 picks any free port, which `local_address` then
+    /// returns.
     fn listen(&mut self, address: &str) -> io::Result<Fd>;
     /// Like `listen` on `host:port`, and lets other drivers join with `listen_beside` on the returned address. It fails if the port is in
     /// use, even by listeners that share it.
@@ -276,53 +286,59 @@ pub trait Driver {
         None
     }
 
-    /// Bytes in a socket's send queue that the other side has not taken yet, if the driver can tell. Costs a system call.
+    /// The bytes in a socket's send queue that the other side has not acknowledged yet, if the driver can
+    /// tell. Costs a system call.
     fn unacknowledged(&self, _fd: Fd) -> Option<u64> {
         None
     }
 
-    /// Opens a file. Blocks: for start-up, and for segments that are prepared ahead of their use.
+    /// Opens a file. It blocks, so it is only for startup and for log segments that are prepared ahead of
+    /// their use.
     fn open(&mut self, path: &std::path::Path, options: OpenOptions) -> io::Result<FileId>;
-    /// Whether the file is past the page cache.
+    /// Whether the file bypasses the page cache.
     fn is_direct(&self, file: FileId) -> bool;
     /// The file's length in bytes.
     fn file_len(&self, file: FileId) -> io::Result<u64>;
     /// Closes a file that has no outstanding operation.
     fn close_file(&mut self, file: FileId);
-    /// What `Op::SyncDirectory` does, for start-up. Blocks.
+    /// A blocking `Op::SyncDirectory`, for startup.
     fn sync_directory(&mut self, path: &std::path::Path) -> io::Result<()>;
     /// Runs blocking calls of [`crate::fs`] that must see the files of this driver, for start-up.
     fn with_files(&mut self, work: &mut dyn FnMut()) {
         work();
     }
 
-    /// A buffer for files of at least `capacity` bytes, of the kind that is written fastest at that length.
+    /// Returns a file buffer of at least `capacity` bytes, of the kind that is written fastest at that
+    /// length.
     fn buffer(&mut self, capacity: usize) -> Buffer;
     /// Gives a buffer back to the pool.
     fn release(&mut self, buffer: Buffer);
 
-    /// Hands an operation over; it starts at the next `reap` or `park` at the latest, a write to a file at the second `reap`.
+    /// Submits an operation. It starts by the next `reap` or `park`, except that a file write may wait until
+    /// the second `reap`.
     fn submit(&mut self, op: Op, token: Token);
     /// Starts the submitted writes to files now, because the caller is going to compute for a while.
     fn start_writes(&mut self) {}
-    /// Starts what was submitted and takes the completions that are there. Does not wait.
+    /// Starts the submitted operations, and collects the available completions without waiting.
     fn reap(&mut self, out: &mut Vec<Completion>);
-    /// Starts what was submitted and waits until a completion is there, the doorbell rings, or `until` has come.
+    /// Starts the submitted operations, and waits until a completion is available, the doorbell rings, or
+    /// `until` has passed.
     fn park(&mut self, until: Option<Instant>);
     /// The bytes of a receive buffer.
     fn received(&self, buffer: BufferId, len: usize) -> &[u8];
     /// Gives a receive buffer back to the kernel.
     fn recycle(&mut self, buffer: BufferId);
-    /// Tells what it has done so far, as the driver of that core.
+    /// Reports the driver's metrics, labelled with `core`.
     fn report(&self, _core: &str, _to: &mut dyn Report) {}
     /// Returns a handle with which other threads can wake this driver.
     fn doorbell(&self) -> Arc<dyn Doorbell>;
 }
 
-/// What an operation of `run_alone` is called: no agent's.
+/// The token of `run_alone`'s operation, which belongs to no agent.
 const ALONE: Token = Token { agent: u8::MAX, value: 0 };
 
-/// Runs one file operation to its end, for start-up and measurements. Blocks; nothing else is outstanding.
+/// Runs one file operation to completion, for startup and measurements. It blocks, and no other operation may
+/// be outstanding.
 pub fn run_alone(driver: &mut dyn Driver, op: Op) -> io::Result<Buffer> {
     driver.submit(op, ALONE);
     let mut completions: Vec<Completion> = Vec::new();
@@ -336,10 +352,10 @@ pub fn run_alone(driver: &mut dyn Driver, op: Op) -> io::Result<Buffer> {
 }
 
 impl Outcome {
-    /// The buffer of a file operation.
+    /// Returns the buffer of a file operation, or its error.
     ///
     /// # Panics
-    /// When it is of another kind.
+    /// If this is the outcome of another kind of operation.
     pub(crate) fn buffer(self) -> io::Result<Buffer> {
         match self {
             Outcome::Written(buffer) | Outcome::Read(buffer) => Ok(buffer),

@@ -1,14 +1,14 @@
-//! Where randomness comes from: the kernel in a node, a seed in the simulator.
+//! Sources of randomness: the kernel in a node, and a seed in the simulator.
 //!
-//! Keys and handshakes take an [`Entropy`]; what need not be secret (election time-outs) is drawn from a `base::Prng` that was seeded
-//! from one.
+//! Keys and handshakes take an [`Entropy`]. Values that need not be secret, such as election timeouts, are
+//! drawn from a `base::Prng` that was seeded from one.
 
 /// A source of random bytes.
 pub trait Entropy: Send {
     /// Fills `bytes` with random data.
     fn fill(&mut self, bytes: &mut [u8]);
 
-    /// Eight of them as a number: a seed.
+    /// Returns a random 64-bit seed.
     fn seed(&mut self) -> u64 {
         let mut bytes = [0; 8];
         self.fill(&mut bytes);
@@ -28,7 +28,7 @@ pub fn random_bytes() -> [u8; 32] {
 }
 
 impl Entropy for SystemEntropy {
-    /// Panics when the kernel refuses: a node without randomness must not make keys.
+    /// Panics if the kernel refuses, because a node without randomness must not create keys.
     fn fill(&mut self, bytes: &mut [u8]) {
         let mut rest = bytes;
         while !rest.is_empty() {
@@ -54,7 +54,7 @@ mod tests {
         let mut bytes = vec![0u8; 1 << 20];
         SystemEntropy.fill(&mut bytes);
         let zeros = bytes.iter().filter(|b| **b == 0).count();
-        // 4,096 are expected; sixty standard deviations away would be astonishing.
+        // 4,096 zeros are expected, and the bounds are dozens of standard deviations away.
         assert!((1_000..8_000).contains(&zeros), "{zeros} zero bytes");
         assert!(bytes[bytes.len() - 64..].iter().any(|b| *b != 0));
     }

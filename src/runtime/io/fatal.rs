@@ -42,7 +42,9 @@ extern "C" fn handle(signal: c_int, info: *mut libc::siginfo_t, _: *mut c_void) 
             unsafe { libc::sigaction(*signal, previous, std::ptr::null_mut()) };
         }
     }
-    // A fault repeats by itself, with the address by which Rust's handler recognises a stack overflow. A sent signal does not.
+    // A fault repeats by itself, with the address by which Rust's handler recognises a stack overflow. A sent
+    // signal must be raised again.
+    //
     // SAFETY: the kernel passes a valid `info`, and `raise` is async-signal-safe.
     unsafe {
         if (*info).si_code <= 0 {

@@ -23,7 +23,8 @@ pub fn release_free() {
             // SAFETY: no pointers are passed.
             let block = unsafe { libc::malloc(bytes) };
             held.push(block);
-            // A block from outside the heap as it was (or null) means that no free block of this size is left.
+            // A null block, or one outside the heap's original range, means that no free block of this size
+            // is left.
             if block.addr() < heap.start || heap.end < block.addr() + bytes {
                 break;
             }

@@ -12,17 +12,17 @@ use std::path::{Path, PathBuf};
 pub struct Host {
     /// The kernel release, as `uname -r` prints it.
     pub kernel: String,
-    /// As the processor calls itself.
+    /// The processor's model name.
     pub cpu: String,
-    /// That this process may use.
+    /// The number of cores that this process may use.
     pub cores: usize,
     /// The machine's total memory, in bytes.
     pub memory_bytes: u64,
-    /// Where the nodes write, if they run here.
+    /// The file system that the nodes write to, if they run on this machine.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub filesystem: Option<Filesystem>,
-    /// Microseconds that a synced write of 4 KiB takes there when nothing else is written (median of 64): a figure for a disk of 15 says
-    /// little about one of 150, nor about one of 1,500.
+    /// The microseconds that a synced 4 KiB write takes on that file system while it is idle (median of 64).
+    /// Results from a disk that takes 15 say little about one that takes 150 or 1,500.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sync_write_us: Option<f64>,
 }
@@ -30,7 +30,7 @@ pub struct Host {
 /// A file system.
 #[derive(Clone, Debug, Serialize, Deserialize, PartialEq)]
 pub struct Filesystem {
-    /// As `mount` says: ext4, xfs, tmpfs.
+    /// The type, as `mount` shows it: ext4, xfs, tmpfs.
     pub kind: String,
     /// The device or other source.
     pub source: String,
@@ -39,19 +39,20 @@ pub struct Filesystem {
 }
 
 impl Filesystem {
-    /// Whether it lives in memory: nothing there is durable.
+    /// Whether the file system is in memory, so that nothing on it is durable.
     pub fn is_memory(&self) -> bool {
         matches!(self.kind.as_str(), "tmpfs" | "ramfs" | "devtmpfs" | "rootfs")
     }
 
-    /// The file system that `path` lies on; `None` when the kernel does not say.
+    /// The file system that contains `path`, or `None` if the kernel does not say.
     pub fn of(path: &Path) -> Option<Filesystem> {
         let path = path.canonicalize().ok()?;
         find_mount(&std::fs::read_to_string("/proc/self/mountinfo").ok()?, &path)
     }
 }
 
-/// The mount with the longest path above `path`; of equal ones the last, which hides the others (proc(5), mountinfo).
+/// Finds the mount with the longest mount point above `path`. Among equal ones it takes the last, which hides
+/// the others (proc(5), mountinfo).
 fn find_mount(table: &str, path: &Path) -> Option<Filesystem> {
     let above = mounts::parse(table).into_iter().filter(|mount| path.starts_with(&mount.point));
     let Mount { file_system, source, point, .. } = above.max_by_key(|mount| mount.point.len())?;
@@ -59,7 +60,7 @@ fn find_mount(table: &str, path: &Path) -> Option<Filesystem> {
 }
 
 impl Host {
-    /// Looks around. `dir` is where the nodes write.
+    /// Describes this machine. `dir` is where the nodes write.
     pub fn look(dir: Option<&Path>) -> Host {
         let read = |path| std::fs::read_to_string(path).unwrap_or_default();
         let field = |text: &str, name: &str| {
@@ -85,10 +86,10 @@ pub fn name() -> String {
     std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default().trim().to_owned()
 }
 
-/// Synced writes of the probe, each of a block of its own.
+/// The number of synced writes in the probe, each to a different block.
 const SYNCED_WRITES: u64 = 64;
 
-/// How long a synced write takes in `dir`: the median of some; `None` where that cannot be tried.
+/// The median duration of a synced write in `dir`, in microseconds, or `None` if it cannot be measured.
 fn sync_write_us(dir: &Path) -> Option<f64> {
     let path = dir.join("sync-probe");
     let mut driver = Uring::new(UringOptions { write_buffers: 0, ..UringOptions::NODE }).ok()?;
@@ -103,14 +104,14 @@ fn sync_write_us(dir: &Path) -> Option<f64> {
     };
     let times: Option<Vec<f64>> = (0..SYNCED_WRITES).map(&mut write).collect();
     driver.close_file(file);
-    // It goes with its directory at the latest.
+    // If this fails, the file is removed later with its directory.
     let _ = std::fs::remove_file(&path);
     let mut times = times?;
     times.arrange_by(f64::total_cmp);
     Some(times[times.len() / 2].round())
 }
 
-/// Creates a file that takes `bytes` of the disk. It stays sparse where the file system cannot set space aside.
+/// Creates a file that occupies `bytes` of the disk. It stays sparse if the file system cannot preallocate.
 pub fn allocate(path: &Path, bytes: u64) -> std::io::Result<()> {
     let file = std::fs::File::create(path)?;
     // SAFETY: the call takes no pointer.

@@ -11,19 +11,20 @@ use std::time::{Duration, Instant};
 
 /// The C libraries of older systems lack the constant.
 const MADV_COLLAPSE: libc::c_int = 25;
-/// The huge pages that one step looks at. Collapsing one copies it, and accesses to it wait meanwhile.
+/// The maximum number of huge pages that one step collapses. Collapsing copies a page, and accesses to it
+/// wait meanwhile.
 const STEP_PAGES: usize = 128;
 const KEYS_PER_PAGE: u64 = 128 << 10;
 const STORED_BYTES_PER_PAGE: u64 = 8 << 20;
 const STORED_BYTES_MIN: u64 = 16 << 20;
 const STEP_PAGES_MIN: u64 = 16;
-/// A step rests this many times as long as it works, and ends after `STEP_TIME_MAX`. In a virtual machine that returns free memory to its
-/// host, one huge page can take milliseconds.
+/// A step sleeps this many times as long as it works, and ends after `STEP_TIME_MAX`. In a virtual machine
+/// that returns free memory to its host, one huge page can take milliseconds.
 const REST_RATIO: u32 = 30;
 const REST_MIN: Duration = Duration::from_millis(5);
 const STEP_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// Walks the heap in steps, again and again.
+/// Walks the heap repeatedly, in steps, and collapses its dense ranges.
 pub struct Collapser {
     /// The address at which the next step begins.
     next: usize,
@@ -36,7 +37,8 @@ impl Collapser {
         (!enabled.contains("[never]")).then_some(Collapser { next: 0 })
     }
 
-    /// Like `step`, at a pace that suits so many stored keys and bytes. A few gain too little to pay for the copy.
+    /// Runs one step, at a pace that suits the number of stored keys and bytes. A small store gains too
+    /// little to pay for the copying.
     pub fn step(&mut self, keys: u64, bytes: u64) {
         let for_bytes =
             if bytes < STORED_BYTES_MIN { 0 } else { STEP_PAGES_MIN.max(bytes / STORED_BYTES_PER_PAGE) };

@@ -5,8 +5,9 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::fd::{FromRawFd, IntoRawFd};
 
-/// Listens on `address` for nobody else: glommio's own `bind` shares ports (`SO_REUSEPORT`), which would let two nodes take turns on one
-/// address without a word, and fails for a minute after others' connections there have ended (`TIME_WAIT`).
+/// Listens on `address` exclusively. glommio's own `bind` shares ports (`SO_REUSEPORT`), so two nodes could
+/// silently take turns on one address. It also fails for a minute after other connections on the port have
+/// ended (`TIME_WAIT`).
 pub fn listen(address: SocketAddr) -> io::Result<glommio::net::TcpListener> {
     let listener = with_retries(|| std::net::TcpListener::bind(address))?;
     // SAFETY: the descriptor is open, is a listening socket, and `into_raw_fd` has given up its only owner.

@@ -1,5 +1,5 @@
-//! A driver over in-memory files that has the faults of a real disk. It is the forerunner of the simulator's
-//! disk.
+//! An I/O driver over in-memory files that has the failure modes of a real disk, for tests. The simulator has
+//! a more complete disk.
 //!
 //! A [`Disk`] outlives the [`MemoryDriver`]s that use it, as a disk outlives processes. It distinguishes what
 //! a reader sees from what is on stable storage. After a power loss, each sector of an unsynced or incomplete
@@ -16,7 +16,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What a disk writes at once, in bytes.
+/// The number of bytes that a disk writes as a unit.
 pub(crate) const SECTOR: usize = 512;
 
 const ENOSPC: i32 = 28;
@@ -28,13 +28,13 @@ pub struct Disk {
     /// Writes that were submitted and have not completed, oldest first.
     in_flight: SortedMap<u64, Pending>,
     submitted: u64,
-    /// Bytes that all files together may hold.
+    /// The limit on the total size of all files.
     capacity: Option<u64>,
-    /// Errors for the next writes.
+    /// The error numbers with which the next writes fail.
     faults: Vec<i32>,
-    /// Why no further file can be made, if so.
+    /// The error number with which creating a file fails, if any.
     no_files: Option<i32>,
-    /// Whether files open past the page cache.
+    /// Whether the disk refuses direct I/O and preallocation.
     buffered: bool,
 }
 
@@ -42,11 +42,11 @@ pub struct Disk {
 struct File {
     /// The content that a read returns, whether durable or not.
     content: Vec<u8>,
-    /// What a loss of power leaves when no pending write survives.
+    /// The content after a power loss if no pending write survives.
     stable: Vec<u8>,
-    /// Completed writes that nobody made durable.
+    /// Completed writes that are not durable.
     pending: Vec<Pending>,
-    /// Its directory entry is durable.
+    /// Whether the file's directory entry is durable.
     named: bool,
 }
 
@@ -57,12 +57,12 @@ struct Pending {
     bytes: Vec<u8>,
 }
 
-/// A sector of a write whose fate a loss of power decides.
+/// One sector of a write that was not durable at a power loss.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Sector {
-    /// Counts the writes that were pending, oldest first.
+    /// The index of the write among the pending ones, oldest first.
     pub write: usize,
-    /// Counts the sectors of that write.
+    /// The index of the sector within that write.
     pub index: usize,
 }
 
@@ -78,16 +78,16 @@ pub enum Survival {
 }
 
 impl Disk {
-    /// The names of a directory's files outlive the power from now on.
+    /// Makes the names of a directory's files durable.
     fn name_files_of(&mut self, directory: &Path) {
         let inside = self.files.iter_mut().filter(|(name, _)| name.parent() == Some(directory));
         inside.for_each(|(_, file)| file.named = true);
     }
-    /// An empty disk, to be shared by the drivers of one node's lives.
+    /// An empty disk, to be shared by the drivers of one node's successive runs.
     pub fn shared() -> Rc<RefCell<Disk>> {
         Rc::default()
     }
-    /// Loses power: of all that was not durable, `fate` decides sector by sector.
+    /// Simulates a power loss. For each sector that was not durable, `fate` decides what survives.
     pub fn lose_power(&mut self, fate: &mut dyn FnMut(Sector) -> Survival) {
         self.files.retain(|_, f| f.named);
         let mut pending: Vec<Pending> = Vec::new();
@@ -106,7 +106,8 @@ impl Disk {
         }
         self.files.values_mut().for_each(|f| f.content.clone_from(&f.stable));
     }
-    /// Kills the process: completed writes stay readable, of those in flight `done` says which were carried out.
+    /// Simulates killing the process. Completed writes stay readable, and `done` says which of the writes in
+    /// flight were carried out.
     #[cfg(test)]
     pub(crate) fn kill(&mut self, done: &mut dyn FnMut(usize) -> bool) {
         for (index, p) in std::mem::take(&mut self.in_flight).into_values().enumerate() {
@@ -115,39 +116,39 @@ impl Disk {
             }
         }
     }
-    /// Numbers of writes in flight.
+    /// The number of writes in flight.
     #[cfg(test)]
     pub(crate) fn in_flight(&self) -> usize {
         self.in_flight.len()
     }
-    /// Lets all files together hold at most `bytes` (`None` for any number).
+    /// Limits the total size of all files to `bytes`. `None` removes the limit.
     #[cfg(test)]
     pub(crate) fn limit(&mut self, bytes: Option<u64>) {
         self.capacity = bytes;
     }
-    /// Lets the next write fail with this error number.
+    /// Makes the next write fail with this error number.
     pub fn fail_next_write(&mut self, errno: i32) {
         self.faults.push(errno);
     }
-    /// Refuses direct I/O from now on, and to set space aside.
+    /// Refuses direct I/O and preallocation from now on.
     #[cfg(test)]
     pub(crate) fn refuse_direct(&mut self) {
         self.buffered = true;
     }
-    /// Lets no further file be made, with this error number, or again.
+    /// Makes creating files fail with this error number. `None` allows it again.
     #[cfg(test)]
     pub(crate) fn refuse_files(&mut self, errno: Option<i32>) {
         self.no_files = errno;
     }
-    /// What a reader sees of a file.
+    /// A file's content as a reader sees it.
     pub fn content(&self, path: &Path) -> Option<&[u8]> {
         self.files.get(path).map(|f| &f.content[..])
     }
-    /// Names of the files.
+    /// The paths of all files.
     pub fn paths(&self) -> Vec<PathBuf> {
         self.files.keys().cloned().collect()
     }
-    /// Changes a file behind everyone's back, durably: bit rot, misdirected writes.
+    /// Changes a file durably without going through a driver, to simulate bit rot or misdirected writes.
     pub fn tamper(&mut self, path: &Path, change: &mut dyn FnMut(&mut Vec<u8>)) {
         let file = self.files.get_mut(path).expect("a file to tamper with");
         change(&mut file.content);
@@ -158,7 +159,7 @@ impl Disk {
     pub(crate) fn remove(&mut self, path: &Path) {
         self.files.remove(path);
     }
-    /// A disk that holds the same, with nothing in flight.
+    /// A copy of the files and of the writes in flight, without the injected faults.
     #[cfg(test)]
     pub(crate) fn copy(&self) -> Disk {
         let files = self.files.iter().map(|(path, f)| (path.clone(), f.copy())).collect();
@@ -185,7 +186,7 @@ impl Disk {
         Ok(())
     }
     fn finish(&mut self, id: u64, durable: bool) -> io::Result<()> {
-        // A write that a crash has already decided about belongs to a process that is no more.
+        // A write that a crash has already resolved belongs to a dead process.
         let pending = self.in_flight.remove(&id).ok_or(io::ErrorKind::BrokenPipe)?;
         if !self.faults.is_empty() {
             return Err(io::Error::from_raw_os_error(self.faults.remove(0)));
@@ -216,7 +217,7 @@ impl Pending {
     fn end(&self) -> u64 {
         self.offset + self.bytes.len() as u64
     }
-    /// What of this write lies before and after `other`, which has overwritten the rest for good.
+    /// The parts of this write before and after `other`, which has durably overwritten the rest.
     fn outside(self, other: &Pending) -> Vec<Pending> {
         if self.end() <= other.offset || other.end() <= self.offset {
             return vec![self];
@@ -249,15 +250,15 @@ fn put(content: &mut Vec<u8>, offset: u64, bytes: &[u8]) {
 
 /// Decides when, and in which order, operations complete.
 pub enum Order {
-    /// All at the next `reap`, in the order submitted.
+    /// All complete at the next `reap`, in the order of submission.
     Submitted,
-    /// Some at a `reap`, in an order drawn from the seed.
+    /// Some complete at each `reap`, in a random order.
     Shuffled(Prng),
-    /// None, until the test says so (`MemoryDriver::finish`).
+    /// None completes until the test calls `MemoryDriver::finish`.
     Held,
 }
 
-/// A driver over a [`Disk`]. Its clock stands still but for `park` and `advance`.
+/// A driver over a [`Disk`]. Only `park` and `advance` move its clock.
 pub struct MemoryDriver {
     disk: Rc<RefCell<Disk>>,
     order: Order,
@@ -265,13 +266,13 @@ pub struct MemoryDriver {
     direct: bool,
     waiting: Vec<Waiting>,
     finished: Vec<Completion>,
-    /// How many more writes complete before the process is as good as dead.
+    /// How many more writes complete before the simulated process dies.
     writes_left: Option<usize>,
     now: Instant,
 }
 
 struct Waiting {
-    /// Of the disk, for writes.
+    /// For a write, its id on the disk.
     id: Option<u64>,
     op: Op,
     token: Token,
@@ -284,17 +285,17 @@ impl MemoryDriver {
         let (order, files, waiting, finished) = (Order::Submitted, Vec::new(), Vec::new(), Vec::new());
         MemoryDriver { disk, order, files, direct, waiting, finished, writes_left: None, now: Instant::ZERO }
     }
-    /// Says when operations complete.
+    /// Sets when operations complete.
     pub fn set_order(&mut self, order: Order) {
         self.order = order;
     }
-    /// Lets the process die during the write that follows the next `writes`: it and all later ones fail, and stay in flight for the
-    /// crash to decide about.
+    /// Makes the process die after `writes` more writes. The next write and all later ones fail, and stay in
+    /// flight so that the crash decides their fate.
     #[cfg(test)]
     pub(crate) fn die_after(&mut self, writes: usize) {
         self.writes_left = Some(writes);
     }
-    /// Whether such a write has come.
+    /// Whether the process has died as set by `die_after`.
     pub(crate) fn has_died(&self) -> bool {
         self.writes_left == Some(usize::MAX)
     }
@@ -308,12 +309,12 @@ impl MemoryDriver {
         let completion = self.carry_out(waiting);
         self.finished.push(completion);
     }
-    /// Lets time pass.
+    /// Advances the clock.
     pub fn advance(&mut self, by: Duration) {
         self.now = self.now.after(by);
     }
 
-    /// Counts a write.
+    /// Counts a write, and returns whether the process has died.
     fn is_dead(&mut self) -> bool {
         match &mut self.writes_left {
             Some(0 | usize::MAX) => self.writes_left = Some(usize::MAX),
@@ -477,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn power_loss_decides_by_the_sector_about_what_was_not_durable() {
+    fn power_loss_keeps_or_drops_each_unsynced_sector() {
         let (disk, mut driver, file) = fresh();
         write(&mut driver, file, 0, 1, true);
         driver.reap(&mut Vec::new());
@@ -528,7 +529,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_come_when_asked_for_and_when_full() {
+    fn operations_fail_when_an_error_is_injected_or_the_disk_is_full() {
         let (disk, mut driver, file) = fresh();
         let mut outcomes = |prepare: &dyn Fn(&mut Disk)| {
             prepare(&mut disk.borrow_mut());

@@ -1,5 +1,5 @@
-//! The only module that talks to the kernel: descriptors, offsets, buffers, tokens, clocks, entropy and
-//! cores.
+//! The kernel interface: sockets, files, buffers, clocks, entropy and CPU cores. No other module makes such
+//! system calls.
 //!
 //! The data plane does its I/O through [`Driver`], which the io_uring driver (`uring`) and the simulator
 //! implement. This module knows nothing about frames, records or commands.

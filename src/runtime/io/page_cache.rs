@@ -2,14 +2,15 @@
 
 use std::os::fd::RawFd;
 
-/// Has the kernel drop the pages of a file that are on the disk, and begin to write the others, which the next call then drops. May wait for
-/// the file system. It is advice: no byte is lost, and none becomes durable.
+/// Asks the kernel to drop a file's clean pages, and to start writing the dirty ones, which the next call
+/// then drops. May wait for the file system. This is only advice: no data is lost, and none becomes durable.
 pub fn release(file: RawFd) {
     // SAFETY: no pointers are passed. Failing only leaves the pages where they are.
     unsafe { libc::posix_fadvise(file, 0, 0, libc::POSIX_FADV_DONTNEED) };
 }
 
-/// For tests: how many bytes of a file that is not empty are in memory; `None` where the file system has no other place for them.
+/// For tests: how many bytes of a non-empty file are in the page cache. `None` on tmpfs, which keeps them
+/// nowhere else.
 pub fn held_bytes(file: &std::fs::File) -> Option<usize> {
     use std::os::fd::AsRawFd;
     let (descriptor, len) = (file.as_raw_fd(), file.metadata().unwrap().len() as usize);

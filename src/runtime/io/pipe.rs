@@ -8,12 +8,13 @@ use bytes::{Bytes, BytesMut};
 use std::collections::VecDeque;
 use std::io;
 
-/// Ends are named from here on, above all sockets of a driver. The other end differs in the last bit.
+/// The first `Fd` of a pipe end, above those of all sockets. The two ends of a connection differ in the last
+/// bit.
 const ENDS: u32 = 1 << 31;
-/// Received bytes are named from here on, above all buffers of a driver.
+/// The first `BufferId` for data received from a pipe, above those of all the driver's buffers.
 const BUFFERS: u16 = 1 << 15;
 
-/// So many connections always find one for what they say.
+/// Up to this many connections, there is always a free buffer id for sent data.
 pub const CONNECTIONS_MAX: usize = 1 << 14;
 
 /// One side of a connection.
@@ -21,15 +22,16 @@ pub const CONNECTIONS_MAX: usize = 1 << 14;
 struct End {
     /// The token of the receive that is active on this end.
     receiver: Option<Token>,
-    /// What was sent here and has not been received there, with the emptied vector for whoever sends again.
+    /// The pending send from this end, which the other end has not received yet. It includes the emptied
+    /// vector that is returned to the sender.
     sending: Option<(Token, Bytes, Vec<Bytes>)>,
     is_closed: bool,
 }
 
-/// All connections of a thread with itself, and what has come of their operations.
+/// A thread's in-memory connections, and the completions of their operations.
 #[derive(Default)]
 pub struct Pipes {
-    /// Where connections are waited for, and by whom.
+    /// The listening address. `listener` has its socket, and the token of the active accept.
     address: String,
     listener: Option<(Fd, Option<Token>)>,
     ends: Vec<End>,
@@ -39,11 +41,12 @@ pub struct Pipes {
 }
 
 impl Pipes {
-    /// Connections to this address are made here, once somebody accepts them. There is one such address, the newest.
+    /// Registers the address whose connections are made in memory, once an accept is active. Only the newest
+    /// address counts.
     pub fn listens(&mut self, address: &str, listener: Fd) {
         (self.address, self.listener) = (address.to_string(), Some((listener, None)));
     }
-    /// Carries an operation out, or gives it back: it is for the kernel.
+    /// Carries out an operation on a pipe. Any other operation is returned, for the kernel.
     pub fn submit(&mut self, op: Op, token: Token) -> Option<Op> {
         match op {
             Op::Accept { listener } => {
@@ -77,7 +80,7 @@ impl Pipes {
         }
         None
     }
-    /// Whether something has come of an operation that nobody has been told of.
+    /// Whether a completion is waiting to be reaped.
     pub fn is_ready(&self) -> bool {
         !self.ready.is_empty()
     }
@@ -85,18 +88,18 @@ impl Pipes {
     pub fn reap(&mut self, out: &mut Vec<Completion>) {
         out.extend(self.ready.drain(..));
     }
-    /// Received bytes, if they came this way.
+    /// The received bytes, if the buffer belongs to a pipe.
     pub fn received(&self, buffer: BufferId) -> Option<&[u8]> {
         buffer.0.checked_sub(BUFFERS).map(|place| &self.received[usize::from(place)][..])
     }
-    /// Gives them back. False if they came another way.
+    /// Frees a received buffer. Returns false if it does not belong to a pipe.
     pub fn recycle(&mut self, buffer: BufferId) -> bool {
         let Some(place) = buffer.0.checked_sub(BUFFERS) else { return false };
         self.received[usize::from(place)] = Bytes::new();
         self.free.push(place);
         true
     }
-    /// The address that this is an end of a connection to.
+    /// The address of the connection, if `fd` is a pipe end.
     pub fn address(&self, fd: Fd) -> Option<&str> {
         is_end(fd).then_some(&self.address)
     }
@@ -113,7 +116,7 @@ impl Pipes {
         self.complete(connects, Outcome::Connected(fd), true);
         self.complete(accepts, Outcome::Accepted(other(fd)), false);
     }
-    /// Gives what was sent here to whoever receives there, or the end of it.
+    /// Delivers the pending send of `fd`, or the end of its stream, to the receiver at the other end.
     fn pass(&mut self, fd: Fd) {
         let (is_over, there) = (self.end(fd).is_closed, self.end(other(fd)));
         if there.is_closed {
@@ -140,7 +143,7 @@ impl Pipes {
         self.received[usize::from(place)] = bytes;
         BufferId(BUFFERS + place)
     }
-    /// Ends the operations of an end that nobody is at the other side of.
+    /// Fails the outstanding operations of an end whose connection is closed.
     fn abort(&mut self, fd: Fd) {
         let end = self.end(fd);
         let tokens = [end.receiver.take(), end.sending.take().map(|(token, ..)| token)];
@@ -152,7 +155,7 @@ impl Pipes {
     fn close(&mut self, fd: Fd) {
         self.abort(fd);
         self.end(fd).is_closed = true;
-        // The other end hears of it, and what it sends nobody receives.
+        // The other end gets the end of the stream, and its own sends fail.
         self.pass(fd);
         self.pass(other(fd));
     }
@@ -164,7 +167,7 @@ fn is_end(fd: Fd) -> bool {
 fn other(fd: Fd) -> Fd {
     Fd(fd.0 ^ 1)
 }
-/// Everything in one piece; the vector is left empty.
+/// Concatenates the parts, and leaves the vector empty.
 fn join(parts: &mut Vec<Bytes>) -> Bytes {
     if parts.len() == 1 {
         return parts.remove(0);
@@ -184,7 +187,7 @@ mod tests {
     fn token(value: u64) -> Token {
         Token { agent: 1, value }
     }
-    /// What has come of which operation, and the two ends if they were made.
+    /// Reaps the completions, each as its token's value, a description, and whether it is the last.
     fn completions(pipes: &mut Pipes) -> Vec<(u64, String, bool)> {
         let mut all = Vec::new();
         pipes.reap(&mut all);
@@ -216,7 +219,7 @@ mod tests {
         let parts = parts.iter().map(|part| Bytes::from_static(part)).collect();
         assert!(is_taken(pipes, Op::Send { fd, parts }, value));
     }
-    /// Two that are connected: who has connected, and who has accepted.
+    /// Returns pipes with one connection: the connecting end, and then the accepting end.
     fn connected() -> (Pipes, Fd, Fd) {
         let mut pipes = Pipes::default();
         let connect = |address: &str| Op::Connect { address: address.to_string() };
@@ -234,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_sent_is_received_once_somebody_does_and_both_ways() {
+    fn sent_bytes_arrive_in_both_directions_once_a_receive_starts() {
         let (mut pipes, near, far) = connected();
         send(&mut pipes, near, &[b"one ", b"two"], 3);
         assert!(!pipes.is_ready(), "nobody receives");
@@ -251,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn who_closes_ends_its_operations_and_the_other_ones() {
+    fn closing_ends_the_operations_of_both_sides() {
         let (mut pipes, near, far) = connected();
         let aborted = io::ErrorKind::ConnectionAborted.to_string();
         assert!(is_taken(&mut pipes, Op::Receive { fd: near }, 3));

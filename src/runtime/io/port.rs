@@ -58,7 +58,8 @@ impl SharedPort {
         self.shared.shards.len() as u8
     }
 
-    /// Starts this shard's listener for `whom`. A Unix socket can have only one, which shard 0 gets.
+    /// Starts this shard's listener. `whom` names the expected clients in error messages. A Unix socket can
+    /// have only one listener, which shard 0 gets.
     pub fn listen(&mut self, whom: &str, address: &str, driver: &mut dyn Driver) -> io::Result<Option<Fd>> {
         let explain = |error| cannot_listen(whom, address, &error);
         if address.contains('/') {

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-/// CPU time that a process and its threads have used so far, dead threads included. `None` when there is no such process.
+/// The CPU time that a process has used so far, including that of ended threads. `None` if there is no such
+/// process.
 pub fn cpu_time(process: u32) -> Option<Duration> {
     let process = libc::pid_t::try_from(process).ok()?;
     let mut clock = 0;
@@ -18,7 +19,7 @@ pub fn cpu_time(process: u32) -> Option<Duration> {
 pub struct ThreadClock(libc::clockid_t);
 
 impl ThreadClock {
-    /// That of the calling thread.
+    /// The clock of the calling thread.
     pub fn current() -> Option<ThreadClock> {
         let mut clock = 0;
         // SAFETY: the calling thread exists, and `clock` outlives the call.
@@ -26,7 +27,7 @@ impl ThreadClock {
         (result == 0).then_some(ThreadClock(clock))
     }
 
-    /// `None` once the thread has ended.
+    /// The thread's CPU time, or `None` once it has ended.
     pub fn cpu_time(self) -> Option<Duration> {
         read_cpu_clock(self.0)
     }
@@ -41,37 +42,38 @@ fn read_cpu_clock(clock: libc::clockid_t) -> Option<Duration> {
     Some(Duration::new(time.tv_sec as u64, time.tv_nsec as u32))
 }
 
-/// Asks a process to end (`SIGTERM`). False when there is none.
+/// Sends `SIGTERM`. Returns false if there is no such process.
 pub fn terminate(process: u32) -> bool {
     signal(process, libc::SIGTERM)
 }
 
-/// Ends a process at once (`SIGKILL`). False when there is none.
+/// Sends `SIGKILL`. Returns false if there is no such process.
 pub fn kill(process: u32) -> bool {
     signal(process, libc::SIGKILL)
 }
 
-/// Lets a process stand still (`SIGSTOP`). False when there is none.
+/// Sends `SIGSTOP`. Returns false if there is no such process.
 pub fn pause(process: u32) -> bool {
     signal(process, libc::SIGSTOP)
 }
 
-/// Lets one that stands still go on (`SIGCONT`). False when there is none.
+/// Sends `SIGCONT`. Returns false if there is no such process.
 pub fn resume(process: u32) -> bool {
     signal(process, libc::SIGCONT)
 }
 
-/// Sends the first signal of those without a meaning of their own (`SIGUSR1`). False when there is no such process.
+/// Sends `SIGUSR1`. Returns false if there is no such process.
 pub fn user_signal_1(process: u32) -> bool {
     signal(process, libc::SIGUSR1)
 }
 
-/// Sends the second one (`SIGUSR2`). False when there is no such process.
+/// Sends `SIGUSR2`. Returns false if there is no such process.
 pub fn user_signal_2(process: u32) -> bool {
     signal(process, libc::SIGUSR2)
 }
 
-/// How many files and sockets this process may have open, from now on as many as its user may ask for: often a multiple.
+/// Raises the soft limit on open files to the hard limit, which is often much higher, and returns the limit
+/// now in force.
 pub fn open_files_max() -> usize {
     raise_limit(libc::RLIMIT_NOFILE as _)
 }
@@ -102,13 +104,13 @@ fn raise_limit(resource: u8) -> usize {
         return usize::MAX;
     }
     let most = libc::rlimit { rlim_cur: limit.rlim_max, ..limit };
-    // SAFETY: the same.
+    // SAFETY: `most` is a valid rlimit that outlives the call.
     let is_raised = unsafe { libc::setrlimit(resource.into(), &most) } == 0;
     if is_raised { most.rlim_cur as usize } else { limit.rlim_cur as usize }
 }
 
 fn signal(process: u32, signal: i32) -> bool {
-    // Zero and negative numbers mean groups of processes: never those.
+    // Never signal a process group, which zero and negative numbers would mean.
     let Some(process) = libc::pid_t::try_from(process).ok().filter(|process| 1 < *process) else {
         return false;
     };
@@ -116,21 +118,22 @@ fn signal(process: u32, signal: i32) -> bool {
     unsafe { libc::kill(process, signal) == 0 }
 }
 
-/// What any thread has freed, any thread takes again. Else the C library gives each thread an arena of its own, and what one has filled
-/// and another frees, as a store that was read back by one thread and lives on another, lies idle. To be called before there are
-/// threads.
+/// Makes all threads share one malloc arena, so that any thread can reuse what another has freed. With an
+/// arena per thread, memory that one thread allocates and another frees stays idle, as when one thread loads
+/// a store that another then owns. Call it before starting any thread.
 pub fn share_memory() {
     #[cfg(target_env = "gnu")]
     // SAFETY: no pointers are passed. Failing only leaves the arenas as they were.
     unsafe {
         libc::mallopt(libc::M_ARENA_MAX, 1);
-        // Buffers for frames come and go all the time. Returning each to the kernel would cost a page fault for every 4 KiB.
+        // Frame buffers are allocated and freed constantly. Returning each to the kernel would cost a page
+        // fault for every 4 KiB.
         libc::mallopt(libc::M_MMAP_THRESHOLD, 4 << 20);
         libc::mallopt(libc::M_TRIM_THRESHOLD, 8 << 20)
     };
 }
 
-/// Lets the calling thread's timed waits end when they are due, not up to 50 us later.
+/// Removes the calling thread's timer slack, so that its timed waits end on time and not up to 50 us later.
 pub fn sharpen_timers() {
     let slack: libc::c_ulong = 1;
     // SAFETY: no pointers are passed. Failing only leaves the slack as it was.
@@ -178,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_child_can_be_ended_and_groups_cannot() {
+    fn a_child_can_be_signalled_but_a_process_group_cannot() {
         let mut child =
             std::process::Command::new("cat").stdin(std::process::Stdio::piped()).spawn().unwrap();
         assert!(terminate(child.id()));

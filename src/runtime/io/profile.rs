@@ -11,10 +11,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicI32, Ordering};
 use std::time::{Duration, Instant};
 
-/// 199 Hz, which no periodic work shares.
+/// 199 Hz, a rate that no periodic work shares.
 const PERIOD_NANOS: i64 = 1_000_000_000 / 199;
 const WORDS_MAX: usize = 128;
-/// Further different stacks count only for their thread.
+/// The maximum number of distinct stacks. Samples with further stacks are attributed only to their thread.
 const STACKS_MAX: usize = 20_000;
 
 /// The pair is never closed, because a late signal must not write to another file.
@@ -89,7 +89,7 @@ impl Timer {
     /// `None` if the thread has ended.
     fn start(thread: i32, number: usize) -> Option<Timer> {
         let period = libc::timespec { tv_sec: 0, tv_nsec: PERIOD_NANOS };
-        // How Linux names a thread's CPU clock.
+        // Linux's encoding of a thread's CPU clock id.
         let clock = !thread << 3 | 6;
         // SAFETY: all zero is a valid `sigevent`, and all arguments outlive the calls.
         unsafe {

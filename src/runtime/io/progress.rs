@@ -8,56 +8,59 @@ use super::driver::ALIGN;
 use quorate_core::base::canary::{self, Canary};
 use std::ops::Range;
 
-/// A file operation under way.
+/// The progress of one file read or write.
 #[derive(Clone, Debug)]
 pub struct Progress {
     reads: bool,
-    /// Past the page cache: attempts begin at whole blocks.
+    /// Whether this is direct I/O, whose attempts must begin at block boundaries.
     direct: bool,
-    /// Bytes that are wanted.
+    /// The number of bytes to transfer.
     want: usize,
-    /// Bytes that are through. Invariant: at most `want`.
+    /// The bytes transferred so far. Invariant: at most `want`.
     done: usize,
 }
 
-/// What an attempt came to.
+/// The result of one attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
     /// All bytes have been transferred.
     Whole,
-    /// Nothing more will be: a read has come to the end of the file, or a write moves nothing.
+    /// No more bytes will be transferred: a read has reached the end of the file, or a write made no
+    /// progress.
     Ended,
-    /// The next attempt is for what is `left`.
+    /// Another attempt is needed, for the range that `left` returns.
     Again,
 }
 
 impl Progress {
-    /// A read of so many bytes.
+    /// Starts a read of `want` bytes.
     pub fn of_read(want: usize, direct: bool) -> Progress {
         Progress { reads: true, direct, want, done: 0 }
     }
-    /// A write of so many bytes.
+    /// Starts a write of `want` bytes.
     pub fn of_write(want: usize, direct: bool) -> Progress {
         Progress { reads: false, direct, want, done: 0 }
     }
-    /// Bytes that are through.
+    /// The bytes transferred so far.
     pub fn done(&self) -> usize {
         self.done
     }
-    /// What the next attempt is for, counted from the operation's first byte. Of a direct file a block that came in part comes again:
-    /// no attempt can begin within it.
+    /// The range for the next attempt, relative to the operation's first byte. With direct I/O, a partly
+    /// transferred block is repeated, because no attempt can begin within a block.
     pub fn left(&self) -> Range<usize> {
         let from = if self.direct { self.done / ALIGN * ALIGN } else { self.done };
         from..self.want
     }
 
-    /// An attempt has moved so many bytes of what was left. `file_left` tells how many bytes the file holds from the operation's first
-    /// one on. It is asked only when a direct read has stopped within a block: that is how such a read ends with its file, and no attempt
-    /// behind it could tell an interruption from that.
+    /// Records that an attempt has transferred `bytes`.
+    ///
+    /// `file_left` returns the file's length from the operation's first byte on. It is called only if a
+    /// direct read has stopped within a block. That happens at the end of the file, and a further attempt
+    /// could not distinguish it from an interruption.
     pub fn moved(&mut self, bytes: usize, file_left: impl FnOnce() -> u64) -> Step {
         let left = self.left();
         assert!(bytes <= left.len(), "{bytes} bytes of {}", left.len());
-        // A block that came again may have come shorter.
+        // A repeated block may have been transferred less far than before.
         self.done = self.done.max(left.start + bytes);
         if self.done == self.want {
             return Step::Whole;
@@ -78,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stops_short_goes_on_where_it_stopped() {
+    fn a_short_transfer_resumes_where_it_stopped() {
         for (direct, next) in [(false, 100), (true, 0)] {
             for mut progress in [Progress::of_read(3 * ALIGN, direct), Progress::of_write(3 * ALIGN, direct)]
             {
@@ -92,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_file_is_told_from_an_interruption() {
+    fn the_end_of_a_file_is_distinguished_from_an_interruption() {
         let mut at_the_end = Progress::of_read(2 * ALIGN, true);
         assert_eq!((at_the_end.moved(512, || 512), at_the_end.done()), (Step::Ended, 512));
         let mut direct = Progress::of_read(2 * ALIGN, true);
@@ -106,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_ends_only_when_nothing_moves() {
+    fn a_short_write_gives_up_only_without_progress() {
         let mut write = Progress::of_write(2 * ALIGN, true);
         assert_eq!(write.moved(512, whole_blocks), Step::Again, "the file grows: its length says nothing");
         assert_eq!(write.left(), 0..2 * ALIGN);

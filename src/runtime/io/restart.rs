@@ -1,4 +1,4 @@
-//! Lets a node start again in its own process, which is how repaired files take effect.
+//! Restarts a node in its own process with `exec`, which is how repaired files take effect.
 
 use quorate_core::base::{SharedCounter, lock};
 use std::os::unix::process::CommandExt;
@@ -7,13 +7,13 @@ use std::sync::Mutex;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Holds the time at which the process has last started again after a failure, in seconds.
+/// The environment variable with the time of the last restart after a failure, in seconds.
 const FAILED_AT: &str = "QUORATE_INTERNAL_FAILED_AT";
-/// A failure that comes back sooner ends the node.
+/// A failure that recurs sooner than this ends the node.
 const PAUSE_SECONDS_MIN: u64 = 5;
 
 static IS_ALLOWED: AtomicBool = AtomicBool::new(false);
-/// The numbers that the next process gets, each in an environment variable.
+/// The counters that the next process inherits, each with its environment variable.
 static KEPT: Mutex<Vec<(&str, SharedCounter)>> = Mutex::new(Vec::new());
 
 /// Declares that this process is one node, and may be replaced by itself with the same arguments.
@@ -26,7 +26,7 @@ pub fn is_allowed() -> bool {
     IS_ALLOWED.load(Relaxed)
 }
 
-/// A number that keeps its value when the process starts again, by way of this environment variable. At first it is 0.
+/// A counter that starts at 0 and keeps its value across restarts, through this environment variable.
 pub fn kept_counter(variable: &'static str) -> SharedCounter {
     if !is_allowed() {
         return SharedCounter::default();
@@ -53,12 +53,13 @@ fn command() -> Command {
     command
 }
 
-/// Returns only if that fails.
+/// Restarts the process. Returns only if that fails.
 pub fn now() -> std::io::Error {
     command().exec()
 }
 
-/// Starts again after a failure that a start can repair. Returns if that is not allowed, or has just been tried.
+/// Restarts after a failure that a restart can repair. Returns if that is not allowed, or has just been
+/// tried.
 pub fn after_failure() {
     let now = super::clock::wall().0 / 1000;
     if is_allowed() && read(FAILED_AT).is_none_or(|last| PAUSE_SECONDS_MIN <= now.abs_diff(last)) {

@@ -1,7 +1,8 @@
-//! [`Unauthenticated`]: connections that have not authenticated, and which of them to close when a listener is full.
+//! [`Unauthenticated`]: tracks the connections that have not authenticated, and picks which of them to close when a listener is full.
 //!
-//! The victim is the oldest connection of the source that has the most. A flood from one host therefore displaces only its own
-//! connections, and a flood from many hosts displaces those that have had the longest time to authenticate.
+//! The victim is the oldest connection of the source that has the most. A flood from one host therefore
+//! displaces only its own connections, and a flood from many hosts displaces those that have had the longest
+//! time to authenticate.
 
 use quorate_core::base::{SortedMap, SortedSet};
 use std::cmp::Reverse;
@@ -18,7 +19,7 @@ pub(crate) fn source_of(address: &str) -> Source {
     })
 }
 
-/// Unauthenticated connections, each with a value. Ids must rise with the time of arrival.
+/// Unauthenticated connections, each with a value. Ids must increase with the time of arrival.
 #[derive(Debug)]
 pub struct Unauthenticated<T> {
     connections: SortedMap<u64, (Source, T)>,
@@ -38,11 +39,9 @@ impl<T> Default for Unauthenticated<T> {
 }
 
 impl<T> Unauthenticated<T> {
-    /// The number of connections.
     pub fn len(&self) -> usize {
         self.connections.len()
     }
-    /// Whether there is none.
     pub fn is_empty(&self) -> bool {
         self.connections.is_empty()
     }

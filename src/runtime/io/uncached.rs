@@ -1,4 +1,5 @@
-//! Copies into buffers that only a device will read.
+//! Copies data into buffers that only a device will read, bypassing the processor's cache where that is
+//! faster.
 
 /// A shorter copy gains less than the fence costs.
 const STREAMED_BYTES_MIN: usize = 32 << 10;

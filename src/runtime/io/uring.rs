@@ -59,41 +59,42 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Results of requests that nobody waits for: cancels, shutdowns, closes, time limits.
+/// The `user_data` of requests whose results are ignored: cancels, shutdowns, closes and timeouts.
 const IGNORED: u64 = u64::MAX;
-/// Results of the poll of the doorbell's eventfd.
+/// The `user_data` of the poll on the doorbell's eventfd, by which other threads wake this one.
 const BELL: u64 = u64::MAX - 1;
-/// Set in the name of a request that provides a receive buffer; the low 16 bits are the buffer's number.
+/// Set in the `user_data` of a request that provides a receive buffer. The low 16 bits are the buffer's
+/// number.
 const PROVIDE: u64 = 1 << 32;
-/// Set in the name of a zero-copy send; the low 16 bits are its loan.
+/// Set in the `user_data` of a zero-copy send. The low 16 bits are its index in `Loans`.
 const ZERO_COPY: u64 = 1 << 33;
-/// Writes to files go to the kernel behind at most this many other requests.
+/// File writes are queued behind at most this many other requests.
 const WRITES_BEHIND_MAX: usize = 8;
-/// `io_uring_enter`: also work out what has completed.
+/// The flag that makes `io_uring_enter` process completions too.
 const GET_EVENTS: u32 = 1;
-/// Accepting goes on after this long when descriptors or memory ran out, or when a socket is closed.
+/// How long accepting pauses after descriptors or memory ran out. It also resumes when a socket is closed.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// What a driver has done so far.
+/// A driver's statistics.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Counters {
-    /// System calls `io_uring_enter`.
+    /// Calls of `io_uring_enter`.
     pub enters: u64,
-    /// Of these, ones that could sleep.
+    /// Those of the calls that could sleep.
     pub parks: u64,
-    /// Requests given to the kernel.
+    /// Requests submitted to the kernel.
     pub submissions: u64,
-    /// Results taken from it.
+    /// Completions received from the kernel.
     pub completions: u64,
-    /// Receives that found no buffer, or no more of them, and had to be armed anew.
+    /// Receives that ran out of buffers, and had to be submitted again.
     pub buffers_exhausted: u64,
-    /// Connections refused or put off because descriptors, memory or places ran out.
+    /// Connections refused or delayed because descriptors, memory or socket slots ran out.
     pub accepts_put_off: u64,
-    /// Rings of the doorbell that were answered.
+    /// Wake-ups by the doorbell.
     pub rings: u64,
 }
 
-/// A result as the kernel gives it.
+/// A completion as the kernel reports it. `name` is the request's `user_data`.
 #[derive(Clone, Copy)]
 struct Raw {
     name: u64,
@@ -121,7 +122,7 @@ impl Kernel {
     }
 }
 
-/// The data plane's road to the kernel. Made and used on one thread.
+/// The data plane's interface to the kernel. It is created and used on one thread.
 pub struct Uring {
     kernel: Kernel,
     capabilities: Capabilities,
@@ -137,28 +138,29 @@ pub struct Uring {
     buffers: ReceiveBuffers,
     operations: Operations,
     bell: Bell,
-    /// Taken from the kernel, not yet worked out.
+    /// Completions from the kernel that have not been processed yet.
     raw: Vec<Raw>,
-    /// Completions that need no kernel: refusals, empty sends.
+    /// Completions that did not need the kernel, such as refusals and empty sends.
     ready: VecDeque<Completion>,
-    /// Writes to files that are not queued yet. They never complete at once, so messages go first, and alone they wait for a turn: what
-    /// that brings about, or the sleep after it, takes them along in one system call.
+    /// File writes that are not in the submission queue yet. They never complete at once, so messages go
+    /// first. Without other requests they wait for one turn, so that they share a system call with that
+    /// turn's output or with the sleep after it.
     writes: Vec<Entry>,
-    /// They have waited for a turn.
+    /// Whether `writes` have already waited for a turn.
     writes_waited: bool,
     paused: Vec<PausedAccept>,
-    /// When the paused accepts go on. Running while `paused` is not empty.
+    /// When the paused accepts resume. Valid while `paused` is not empty.
     resume_at: Instant,
     counters: Counters,
 }
 
 impl Uring {
-    /// Makes the ring of the calling thread, in the best mode that the kernel offers.
+    /// Creates the calling thread's ring, in the best mode that the kernel offers.
     pub fn new(options: UringOptions) -> Result<Uring, DriverError> {
         Uring::accelerated(options, Acceleration::default())
     }
 
-    /// The same, with those of the `wanted` features that the kernel grants.
+    /// Like `new`, with those of the `wanted` features that the kernel grants.
     pub fn accelerated(options: UringOptions, wanted: Acceleration) -> Result<Uring, DriverError> {
         super::process::raise_locked_memory();
         let built =
@@ -222,7 +224,6 @@ impl Uring {
         self.acceleration
     }
 
-    /// What was done so far.
     #[cfg(test)]
     pub(crate) fn counters(&self) -> &Counters {
         &self.counters
@@ -264,7 +265,7 @@ impl Uring {
         self.push(poll.build().user_data(BELL));
     }
 
-    /// Queues a request, and writes behind it when enough others stand before them.
+    /// Queues a request, and then the held-back file writes if enough requests are ahead of them.
     fn push(&mut self, entry: Entry) {
         self.queue(entry);
         if !self.writes.is_empty() && WRITES_BEHIND_MAX <= self.kernel.ring().submission().len() {
@@ -272,24 +273,24 @@ impl Uring {
         }
     }
 
-    /// Keeps a write to a file back until something else goes to the kernel, or for one turn.
+    /// Holds back a file write until another request goes to the kernel, or for one turn.
     fn push_write(&mut self, entry: Entry) {
         self.writes.push(entry);
     }
 
     fn queue_writes(&mut self) {
         self.writes_waited = false;
-        // None are left while they are queued: a full queue comes back here.
+        // Empty the list first, because a full submission queue calls this function again.
         let mut writes = std::mem::take(&mut self.writes);
         writes.drain(..).for_each(|entry| self.queue(entry));
         self.writes = writes;
     }
 
-    /// Queues a request; enters the kernel when the queue is full.
+    /// Queues a request. Enters the kernel if the queue is full.
     fn queue(&mut self, entry: Entry) {
         self.counters.submissions += 1;
-        // SAFETY: whatever the entry points to is kept by `operations`, `buffers`, `pool` or `bell` until its last result has come;
-        // `Drop` waits for that.
+        // SAFETY: whatever the entry points to is kept by `operations`, `buffers`, `pool` or `bell` until its
+        // last completion has arrived. `Drop` waits for that.
         while unsafe { self.kernel.ring().submission().push(&entry) }.is_err() {
             self.submit_for_space();
         }
@@ -312,7 +313,8 @@ impl Uring {
         }
     }
 
-    /// Submits what is queued, works out what has completed, and waits for `want` results, at most for `limit`.
+    /// Submits the queued requests, lets the kernel process completions, and waits for `want` of them, at
+    /// most for `limit`.
     fn enter(&mut self, want: u32, limit: Option<Duration>) {
         if let Kernel::Epoll(poller) = &mut self.kernel {
             let limit = if want == 0 { Duration::ZERO } else { limit.unwrap_or(Duration::MAX) };
@@ -341,13 +343,13 @@ impl Uring {
         };
         match entered.as_ref().map_err(io::Error::raw_os_error) {
             Ok(_) | Err(Some(libc::ETIME | libc::EINTR | libc::EAGAIN)) => {}
-            // The kernel holds results back because their queue is full: take them, so that the next call goes through.
+            // The completion queue is full. Drain it, so that the next call succeeds.
             Err(Some(libc::EBUSY)) => self.collect(),
             Err(_) => panic!("io_uring_enter failed: {entered:?}"),
         }
     }
 
-    /// Takes the results that are there.
+    /// Moves the available completions into `raw`.
     fn collect(&mut self) {
         let before = self.raw.len();
         match &mut self.kernel {
@@ -371,7 +373,8 @@ impl Uring {
         !queue.is_empty() || queue.taskrun() || queue.cq_overflow() || !self.writes.is_empty()
     }
 
-    /// Whether there is nothing for the kernel but writes that have not waited for a turn; they have after this.
+    /// Whether the only work for the kernel is file writes that have not waited for a turn. If so, marks them
+    /// as having waited.
     fn has_only_fresh_writes(&mut self) -> bool {
         let Kernel::Ring(ring) = &mut self.kernel else { return false };
         let queue = ring.submission();
@@ -399,7 +402,7 @@ impl Uring {
         self.bell.wake();
     }
 
-    /// Polls until something happens, at most until `until`. Costs the core.
+    /// Busy-polls until something happens, at most until `until`. This uses a whole core.
     fn poll(&mut self, until: Option<Instant>) {
         loop {
             if self.has_kernel_work() {
@@ -529,7 +532,8 @@ impl Driver for Uring {
     fn park(&mut self, until: Option<Instant>) {
         let resume_at = (!self.paused.is_empty()).then_some(self.resume_at);
         let until = until.into_iter().chain(resume_at).min();
-        // Whoever took the last buffer may have nothing more to receive, and then does not wake others that waited behind it.
+        // The socket that took the last buffer may have nothing more to receive, and then would not wake the
+        // sockets that wait behind it.
         let others_wait = self.feed();
         if self.has_results() || others_wait {
             if self.has_kernel_work() {
@@ -560,13 +564,14 @@ impl Driver for Uring {
 }
 
 impl Drop for Uring {
-    /// The kernel may write into memory of ours as long as an operation is outstanding, so they are all ended first.
+    /// Ends all operations first, because the kernel may write into the driver's memory while one is
+    /// outstanding.
     fn drop(&mut self) {
         let everything = types::CancelBuilder::any().all();
         self.sockets.open().into_iter().for_each(|fd| self.close(fd));
         if let Kernel::Epoll(poller) = &mut self.kernel {
             poller.workers.drain();
-            // Accepted sockets are closed with their results.
+            // Processing the completions of accepted sockets closes them.
             self.collect();
             return std::mem::take(&mut self.raw)
                 .into_iter()
@@ -584,7 +589,7 @@ impl Drop for Uring {
         while self.acceleration.sqpoll && !self.kernel.ring().submission().is_empty() {
             self.submit_for_space();
         }
-        // Failing leaves the ring's own teardown to do it; the memory is only read by the kernel then.
+        // If this fails, the ring's own teardown does it. The kernel only reads that memory until then.
         let _ = self.kernel.ring().submitter().unregister_buf_ring(receive::GROUP);
     }
 }

@@ -14,48 +14,49 @@ use quorate_core::wire::record::CATALOG_RECORDS;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Records that nobody waits for are written together after this time.
+/// How long a log that is not durable collects records before it writes them together.
 const LINGER: Duration = Duration::from_millis(10);
 
-/// What connects the log with its shard.
+/// The rings and shared counters that connect the log to its shard.
 pub struct Rings {
-    /// What is to be stored, in the order of tickets.
+    /// The records to store, in ticket order.
     pub records: Consumer<Stored>,
-    /// Old entries that are wanted.
+    /// Requests to read old entries.
     pub fetches: Consumer<LogFetch>,
     /// The results of `fetches`.
     pub fetched: Producer<LogFetched>,
     /// The ticket up to which all records are written, and on stable storage if the log is durable.
     pub durable: SharedCounter,
-    /// What the log says of itself.
+    /// The status that the log publishes.
     pub status: LogStatus,
-    /// Rung when one of these has changed and the shard runs on another core.
+    /// Rung when `fetched`, `durable` or the free space has changed, if the shard runs on another core.
     pub doorbell: Option<Arc<dyn Doorbell>>,
 }
 
-/// What the log publishes of its space.
+/// The log's published status: its use of disk space and its position.
 #[derive(Clone, Debug, Default)]
 pub struct LogStatus {
-    /// While the disk is full, bytes of batches that fit into prepared segments; else `u64::MAX`. Whoever accepts writes refuses them when
-    /// it falls below what may still be on its way: nothing is half written then, and the node goes on when there is space again.
+    /// While the disk is full, the bytes of batches that still fit into prepared segments. Otherwise
+    /// `u64::MAX`. The node refuses new writes once this falls below the bytes that may still be in flight.
+    /// Nothing is then left half written, and the node resumes when there is space again.
     pub space: SharedCounter,
     /// The number of segments still needed.
     pub segments: SharedCounter,
     /// The total size of those segments and of the archive, in bytes.
     pub bytes: SharedCounter,
-    /// The oldest place of the first group that they hold; 0 for none.
+    /// The oldest slot of group 1 that the log holds, or 0 if there is none.
     pub first: SharedCounter,
-    /// The number of the newest durable batch. It rises over all starts.
+    /// The number of the newest durable batch. It keeps increasing across restarts.
     pub position: SharedCounter,
 }
 
-/// The log role of a shard.
+/// The agent that writes a shard's log.
 pub struct LogAgent {
     log: Log,
     rings: Rings,
-    /// Records that nobody waits for are written then.
+    /// When to write the records that a log without durability is collecting (see `LINGER`).
     write_at: Option<Instant>,
-    /// Not all that was due could be written yet.
+    /// Whether the last write left records in the ring.
     is_behind: bool,
     /// Returns the last group that has metrics of its own.
     last_with_metrics: Box<dyn Fn() -> GroupId + Send + Sync>,
@@ -88,14 +89,14 @@ impl LogAgent {
         self.log.health = health;
         self
     }
-    /// While `bytes` is below `u64::MAX`, the log creates only one more file, and reports at most that much room. It creates
-    /// further ones while `may_grow` is 1.
+    /// Limits the log's disk use. While `bytes` is below `u64::MAX`, the log creates only one more file, and
+    /// reports at most `bytes` of free space. It creates further files while `may_grow` is 1.
     pub fn with_space_max(mut self, bytes: SharedCounter, may_grow: SharedCounter) -> LogAgent {
         self.log.space_max = bytes;
         self.log.may_grow = may_grow;
         self
     }
-    /// Makes every durable write take `nanos` longer. The number may change while the agent runs.
+    /// Makes every durable write take `nanos` longer. The value may change while the agent runs.
     pub fn with_flush_delay(mut self, nanos: SharedCounter) -> LogAgent {
         if self.log.is_durable() {
             self.flush_delay.nanos = nanos;
@@ -115,10 +116,11 @@ impl LogAgent {
     pub(crate) fn log(&self) -> &Log {
         &self.log
     }
-    /// Whether what has come can wait for more. Nobody waits for a log that is not durable, and a write costs as much as what it is about.
+    /// Whether to postpone the write so that more records can join it. Nobody waits for a log that is not
+    /// durable, and a write costs about as much as executing the commands in it.
     fn lingers(&mut self, now: Instant) -> bool {
         let waiting = self.rings.records.len();
-        // While the disk is full each record is counted that comes.
+        // While the disk is full, every record must count against the free space as soon as it arrives.
         if self.log.is_durable() || self.log.is_disk_full() || self.is_behind || waiting == 0 {
             return false;
         }
@@ -150,8 +152,8 @@ impl LogAgent {
         self.log.complete(completion, driver);
         self.rings.status.position.set(self.log.durable_through);
     }
-    /// Publishes what has changed. Returns how much did.
-    fn tell(&mut self) -> usize {
+    /// Publishes read results, the durable ticket and the free space. Returns the number of changes.
+    fn publish(&mut self) -> usize {
         let mut changes = 0;
         while let Some(fetched) = self.log.take_fetched() {
             if let Err(fetched) = self.rings.fetched.push(fetched) {
@@ -175,8 +177,8 @@ impl LogAgent {
         }
         changes
     }
-    /// Publishes what is only shown.
-    fn show(&self) {
+    /// Publishes the values that are only used for status reports.
+    fn publish_status(&self) {
         let LogStatus { segments, bytes, first, .. } = &self.rings.status;
         segments.set(self.log.segment_count() as u64);
         bytes.set(self.log.needed_bytes());
@@ -218,9 +220,10 @@ impl Agent for LogAgent {
     fn complete(&mut self, completion: Completion, driver: &mut dyn Driver) {
         if let Some(completion) = self.flush_delay.hold(completion, driver.now()) {
             self.pass_on(completion, driver);
-            // The replica works before the log does, and would otherwise hear of it a turn later.
-            if 0 < self.tell() {
-                self.show();
+            // Publish now: the replica runs before the log in each turn, and would otherwise see the change a
+            // turn later.
+            if 0 < self.publish() {
+                self.publish_status();
             }
         }
     }
@@ -246,9 +249,9 @@ impl Agent for LogAgent {
         done += usize::from(self.log.prepare(driver));
         done += usize::from(self.log.write_mirror(driver));
         done += usize::from(self.log.scrub(driver));
-        done += self.tell();
+        done += self.publish();
         if 0 < done {
-            self.show();
+            self.publish_status();
         }
         done
     }
@@ -275,7 +278,8 @@ impl Agent for LogAgent {
 }
 
 impl Metered for LogAgent {
-    /// The stream is the shard's, and its groups share it: their part in it is what is kept of each.
+    /// The shard's groups share the log, so most series are per shard. The per-group series show how much of
+    /// each group the log retains.
     fn report(&self, to: &mut dyn Report) {
         let shard = self.log.shard().to_string();
         let labels: &[(&str, &str)] = &[("shard", &shard)];

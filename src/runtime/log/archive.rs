@@ -1,7 +1,8 @@
-//! The archive's format. The archive holds the records that were still live when their segment was retired.
+//! The format of the log's archive, which holds the records that were still needed when their segment was
+//! retired.
 //!
-//! It is one file: a header block, then batches in the format and with the keys of a segment. Compaction
-//! copies the live records to the other of two files, under the next *epoch*.
+//! It is one file: a header block, then batches with the same format and checksum keys as in a segment.
+//! Compaction copies the live records to the other of two files, under the archive's next *epoch* number.
 //!
 //! The archive has no commit record of its own. Every batch header of the log carries a [`Mark`], which names
 //! the epoch and the length of the archive, next to the oldest needed segment. One write therefore moves
@@ -19,8 +20,9 @@ use quorate_core::wire::hop::Stored;
 /// The file numbers that stand for `archive-1` and `archive-2`. No segment has them.
 pub(super) const FILES: [u16; 2] = [u16::MAX - 1, u16::MAX];
 
-/// A [`Location`] in the archive has this bit in its `segment`, then 15 bits of the epoch, then 16 bits that
-/// count windows. Its `position` is relative to the window in which its batch begins.
+/// A [`Location`] in the archive has this bit in its `segment`, then 15 bits of the epoch, then a 16-bit
+/// window number. A window is `WINDOW_BYTES` of the file, and `position` is relative to the window in which
+/// the record's batch begins.
 const ARCHIVED: u32 = 1 << 31;
 const WINDOW_BYTES: u64 = 1 << 30;
 /// The mark's offset in a batch header. Logs without an archive have zeros there.
@@ -65,7 +67,8 @@ pub(crate) struct Mark {
     /// 0 while the log has no archive.
     epoch: u32,
     blocks: u32,
-    /// The start of the last batch's checksum, which tells it from an abandoned batch at the same offset.
+    /// The first bytes of the last batch's checksum, which distinguish it from an abandoned batch at the same
+    /// offset.
     check: u32,
 }
 
@@ -209,7 +212,8 @@ impl Expected {
             let (header, checksum) =
                 durable_header(keys, block, place, Some(tail.chain)).map_err(|flaw| damaged(last, flaw))?;
             let bytes = source.read(file, last, header.length as usize).map_err(|e| self.io(file, e))?;
-            scan::tell(keys, &header, bytes, visit).map_err(|(at, flaw)| damaged(last + at as u64, flaw))?;
+            scan::visit_batch(keys, &header, bytes, visit)
+                .map_err(|(at, flaw)| damaged(last + at as u64, flaw))?;
             tail = tail.after(&header, checksum);
         }
         if tail.mark() == mark { Ok(tail) } else { Err(damaged(last, Flaw::BatchChain)) }

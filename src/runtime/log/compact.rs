@@ -15,17 +15,19 @@ use quorate_core::base::Instant;
 use std::io;
 use std::time::Duration;
 
-/// Zeros go out in pieces of this size, one at a time: a synced write of the log waits behind one.
+/// Zeros are written in chunks of this size, one at a time, because a synced log write may have to wait for
+/// one.
 const WRITE_BYTES: u32 = 64 << 10;
-/// Pause between pieces while nothing else is written.
+/// The pause between chunks of zeros while the log is idle.
 const PACE: Duration = Duration::from_millis(1);
-/// The next segment fills with zeros so many times as fast as the present one with records: in one go it was what writes waited for.
-/// While nothing is written it fills without regard to that.
+/// The next segment is filled with zeros this many times as fast as the active one fills with records.
+/// Filling it all at once would delay log writes. The limit does not apply while the log is idle.
 const LEAD: u64 = 2;
-/// The disk is busy when writes take so many times as long as the fastest has, and more than this.
+/// The disk counts as busy when recent writes take longer than `BUSY_FACTOR` times the fastest write plus
+/// `BUSY_BEYOND`.
 const BUSY_FACTOR: u64 = 4;
 const BUSY_BEYOND: Duration = Duration::from_micros(500);
-/// A slower disk needs overlapping writes to hide its latency.
+/// A disk whose writes take at least this long needs overlapping writes to hide its latency.
 const SLOW_FROM: Duration = Duration::from_millis(4);
 /// Pause after the disk was found full.
 pub(super) const FULL_PAUSE: Duration = Duration::from_secs(1);
@@ -35,23 +37,24 @@ const ENFILE: i32 = 23;
 const EMFILE: i32 = 24;
 const EDQUOT: i32 = 122;
 
-/// A segment in the making.
+/// A segment that is being prepared.
 pub(super) struct Preparing {
     file: u16,
     sequence: u32,
-    /// The directory is known to hold its name, whatever happens to the power.
+    /// Whether its directory entry is durable.
     named: bool,
-    /// Space is set aside for all of it.
+    /// Whether all its space has been allocated.
     allocated: bool,
-    /// Its header is written: it stands among the spares, and serves as it is when it is needed.
+    /// Whether its header is written. It then counts as a spare, and is used when needed even if it is not
+    /// fully zeroed.
     ready: bool,
-    /// Up to where it is filled.
+    /// The offset up to which it is zeroed.
     pub(super) filled: u32,
     in_flight: Option<Step>,
     not_before: Instant,
 }
 
-/// What can be done for it.
+/// A step in preparing a segment. `Name` syncs the directory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
     Name,
@@ -60,8 +63,8 @@ enum Step {
     Header,
 }
 
-/// The error's number where there is no room for a segment now, on the disk or among the files that this process, or all, may have open: that
-/// ends by itself, and until then the log goes on in what it has.
+/// Returns the errno if `error` means that disk space or file descriptors (of the process or the system) have
+/// run out. Such a shortage may end by itself, and until then the log continues in its existing segments.
 pub(super) fn lacking(error: &io::Error) -> Option<i32> {
     error.raw_os_error().filter(|number| [ENOSPC, EDQUOT, EMFILE, ENFILE].contains(number))
 }
@@ -75,13 +78,14 @@ impl Log {
         }
         retires | self.prepare_segment(driver) | self.rewrite(driver)
     }
-    /// When `prepare` has something to do again.
+    /// When `prepare` next has work to do.
     pub fn prepare_at(&self) -> Option<Instant> {
         let retire_at = self.retiring.is_unfinished.then_some(Instant::ZERO);
         [retire_at, self.prepare_segment_at(), self.rewrite_at(), self.erase_at()].into_iter().flatten().min()
     }
 
-    /// Does the next step of preparing a segment, if one is wanted and it is time. Returns whether it did.
+    /// Does the next step of preparing a segment, if one is needed and the step is due. Returns whether it
+    /// did.
     pub(super) fn prepare_segment(&mut self, driver: &mut dyn Driver) -> bool {
         if self.failed.is_some() {
             return false;
@@ -122,8 +126,9 @@ impl Log {
             }
             Step::Zeros => {
                 let buffer = self.zeros(driver, filled);
-                // The last piece makes the file's size and extents durable, past the page cache that is all that zeros need: whatever else
-                // lies there does not verify.
+                // Only the last chunk is synced, which makes the file's size and extents durable. With direct
+                // I/O the zeros need no more than that, because any other bytes that remain there fail
+                // verification.
                 let durable = bytes as usize <= filled as usize + buffer.len || self.is_buffered();
                 Op::Write { file, offset: filled.into(), buffer, durable }
             }
@@ -131,7 +136,7 @@ impl Log {
         driver.submit(op, self.token(PREPARE));
         true
     }
-    /// On a full disk, a file that has become free takes the place of a new one.
+    /// On a full disk, switches from preparing a new file to reusing one that has become free.
     fn prefer_filled_file(&mut self) {
         let is_stuck = |it: &Preparing| self.disk_full && it.named && !it.ready && it.in_flight.is_none();
         let is_usable = |free: &Free| free.filled && !self.is_dirty(free.file);
@@ -144,11 +149,11 @@ impl Log {
             self.free.insert(0, Free { file, filled: false });
         }
     }
-    /// What is to be done next for the segment in the making, if it is time.
+    /// The next step in preparing the segment, if one is due.
     fn next_step(&self) -> Option<Step> {
         let preparing = self.preparing.as_ref().filter(|preparing| preparing.in_flight.is_none())?;
         let is_full = self.options.segment_bytes <= preparing.filled;
-        // The first segment is filled before the node speaks: nobody waits yet.
+        // The first segment is fully zeroed before use. The node is not serving yet, so nobody waits for it.
         let is_usable = is_full || (preparing.allocated && self.active().sequence != 0);
         match preparing {
             Preparing { named: false, .. } => Some(Step::Name),
@@ -157,8 +162,9 @@ impl Log {
             _ => (!self.is_ahead(preparing)).then_some(Step::Zeros),
         }
     }
-    /// Whether the segment in the making is far enough for what the present one holds, or the disk has no time for it. The next write looks
-    /// again, and the seal that ends a burst of them.
+    /// Whether zeroing should pause, because it is far enough ahead of the active segment or because the disk
+    /// is busy. It is checked again at the next write, including the durability marker that follows the last
+    /// one.
     fn is_ahead(&self, preparing: &Preparing) -> bool {
         let (bytes, space) = (u64::from(self.options.segment_bytes), self.active().space() as u64);
         let is_far = LEAD * bytes.saturating_sub(space) < u64::from(preparing.filled);
@@ -167,14 +173,16 @@ impl Log {
     /// Whether writes are long, and mostly wait for a fast disk's bandwidth.
     pub(super) fn is_saturated(&self) -> bool {
         let fastest = Duration::from_nanos(BUSY_FACTOR * self.figures.sync.min());
-        (WRITE_BYTES as usize) < self.mean_write_bytes && (fastest..SLOW_FROM).contains(&self.lately)
+        (WRITE_BYTES as usize) < self.mean_write_bytes && (fastest..SLOW_FROM).contains(&self.recent_latency)
     }
-    /// Zeros spare each write a block of metadata, which a long write hardly notices.
+    /// Whether the disk is too busy for zeroing to pay. Zeros save each write one block of metadata, which
+    /// hardly matters to a long write.
     fn is_busy(&self) -> bool {
         let fastest = Duration::from_nanos(BUSY_FACTOR * self.figures.sync.min());
-        fastest + BUSY_BEYOND < self.lately || (WRITE_BYTES as usize) < self.mean_write_bytes
+        fastest + BUSY_BEYOND < self.recent_latency || (WRITE_BYTES as usize) < self.mean_write_bytes
     }
-    /// Whether the next segment can be begun: it is ready, and no zeros are on their way to it, beside which no record may be written.
+    /// Whether the log can switch to the next segment. It must be ready and have no write of zeros in flight,
+    /// which could overwrite records.
     pub(super) fn has_next(&self) -> bool {
         let filling = self.preparing.as_ref().filter(|preparing| preparing.in_flight.is_some());
         self.spares
@@ -185,11 +193,11 @@ impl Log {
     pub(super) fn is_preparing(&self) -> bool {
         self.preparing.as_ref().is_some_and(|preparing| preparing.in_flight.is_some())
     }
-    /// This segment is in use: it gets no more zeros.
-    pub(super) fn leave_as_it_is(&mut self, sequence: u32) {
+    /// Stops zeroing the segment `sequence`, which is now in use.
+    pub(super) fn stop_zeroing(&mut self, sequence: u32) {
         self.preparing.take_if(|preparing| preparing.sequence == sequence);
     }
-    /// When `prepare_segment` has something to do again.
+    /// When `prepare_segment` next has work to do.
     pub(super) fn prepare_segment_at(&self) -> Option<Instant> {
         match &self.preparing {
             Some(preparing) => self.next_step().map(|_| preparing.not_before),
@@ -197,7 +205,7 @@ impl Log {
         }
     }
 
-    /// Takes a free file, or makes one.
+    /// Starts preparing a segment, in a free file or a new one.
     fn begin_preparing(&mut self, driver: &mut dyn Driver) {
         let newest = self.spares.back().unwrap_or(self.active()).sequence;
         let recycled =
@@ -235,7 +243,7 @@ impl Log {
         self.file_count = file;
         Ok(())
     }
-    /// The next piece of zeros.
+    /// Returns a buffer with the next chunk of zeros.
     fn zeros(&self, driver: &mut dyn Driver, filled: u32) -> Buffer {
         let len = (WRITE_BYTES.min(self.options.segment_bytes - filled) as usize).next_multiple_of(ALIGN);
         let mut buffer = driver.buffer(len);
@@ -243,7 +251,7 @@ impl Log {
         buffer.len = len;
         buffer
     }
-    /// The header, which says that the segment can be used.
+    /// Returns a buffer with the segment header, which marks the segment as usable.
     fn header(&mut self, driver: &mut dyn Driver, file: u16, sequence: u32) -> Buffer {
         let bytes = self.options.segment_bytes;
         let header = SegmentHeader {
@@ -259,7 +267,7 @@ impl Log {
         buffer.len = FIRST_BATCH as usize;
         buffer
     }
-    /// A step has been done, or not.
+    /// Handles the completion or failure of a preparation step.
     pub(super) fn prepared(&mut self, outcome: Outcome, driver: &mut dyn Driver) {
         let bytes = self.options.segment_bytes;
         let preparing = self.preparing.as_mut().expect("a step is part of a preparation");
@@ -274,7 +282,7 @@ impl Log {
                     self.spares.push_back(Segment::empty(preparing.sequence, preparing.file, bytes));
                 }
                 driver.release(buffer);
-                // A disk that has space for a piece may not have it for a segment.
+                // A disk that has space for one chunk may not have it for a whole segment.
                 self.disk_full &= !preparing.ready;
                 if preparing.ready && bytes <= preparing.filled {
                     self.preparing = None;

@@ -1,7 +1,8 @@
-//! Erases from the log's files every entry that they hold when it begins.
+//! Erases from the log's files every entry that they hold when the erasure begins.
 //!
-//! It waits until each group's floor has passed its present entries. Then it takes every segment out of the log, by beginning new ones and
-//! by rewriting, and fills the files with zeros. The archive is compacted, and its other file zeroed before and after.
+//! The erasure waits until each group has compacted its current entries. It then removes every segment from
+//! the log, by starting new segments and copying live records to the archive, and fills the old files with
+//! zeros. Finally it compacts the archive, and zeroes the archive's unused file both before and after that.
 
 use super::Fatal;
 use super::archive::{FILES, side};
@@ -17,35 +18,35 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 const WIPE_BYTES: u64 = 256 << 10;
-/// There may be thousands of floors to check.
+/// How often the groups' compaction points are checked. There may be thousands of groups.
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 
-/// How another thread asks a log for an erasure, and follows it.
+/// Lets another thread request an erasure of the log and follow its progress.
 #[derive(Default)]
 pub struct Erasure {
-    /// The number of the newest request, and of the newest that is done.
+    /// The number of the newest requested erasure. `done` is that of the newest completed one.
     asked: SharedCounter,
     done: SharedCounter,
-    /// The groups whose floors it waits for.
+    /// The groups that have yet to compact, each with the slot that it must reach.
     awaited: Mutex<SortedMap<GroupId, Slot>>,
-    /// The files of the mirror that it could not empty.
+    /// The mirror files that the erasure could not empty.
     failures: Mutex<Vec<(PathBuf, io::Error)>>,
 }
 
 impl Erasure {
-    /// Begins the erasure `number`, unless it has begun. Numbers rise.
+    /// Requests the erasure `number`, unless it has been requested already. Numbers must increase.
     pub fn begin(&self, number: u64) {
         self.asked.set(number.max(self.asked.get()));
     }
-    /// The files that the last erasure has left as they were, and why.
+    /// Takes the files that the last erasure could not empty, with their errors.
     pub fn take_failures(&self) -> Vec<(PathBuf, io::Error)> {
         std::mem::take(&mut lock(&self.failures))
     }
-    /// Whether that erasure is complete.
+    /// Whether the erasure `number` is complete.
     pub fn is_done(&self, number: u64) -> bool {
         number <= self.done.get()
     }
-    /// The position that the group's floor has yet to reach.
+    /// The slot up to which `group` must still compact, if the erasure is waiting for it.
     pub fn awaited(&self, group: GroupId) -> Option<Slot> {
         lock(&self.awaited).get(&group).copied()
     }
@@ -57,7 +58,7 @@ enum Stage {
     Segments,
     /// Zeroes the file to which the archive will move.
     NextArchive,
-    /// Waits until it has left this epoch.
+    /// Waits until a compaction has moved the archive out of this epoch.
     Compaction(u32),
     OldArchive,
     Done,
@@ -88,23 +89,24 @@ impl Log {
     pub(super) fn is_dirty(&self, file: u16) -> bool {
         self.erasing.as_ref().is_some_and(|erasing| erasing.dirty.contains(&file))
     }
-    /// Whether the next batch must begin a segment.
+    /// Whether the next batch must start a new segment.
     #[inline]
     pub(super) fn must_change_segment(&self) -> bool {
-        // Free files come first, so that the next spare can be one of them.
+        // Free files are zeroed first, so that the next spare can be one of them.
         self.erasing.as_ref().is_some_and(|erasing| erasing.wipe.is_none())
             && self.has_next()
-            && self.carry.is_empty()
+            && self.pending_preamble.is_empty()
             && self.active().opened_by != 0
             && self.spares.iter().chain([self.active()]).any(|segment| self.is_dirty(segment.file))
     }
-    /// Whether the archive must be compacted now, and whether it must be left alone.
-    pub(super) fn archive_orders(&self) -> (bool, bool) {
+    /// Returns whether the erasure needs the archive to be compacted now, and whether it needs the archive to
+    /// be left alone because one of its files is being zeroed.
+    pub(super) fn erasure_needs(&self) -> (bool, bool) {
         let Some(Erasing { stage, wipe, .. }) = self.erasing.as_deref() else { return (false, false) };
         let is_wiped = wipe.as_ref().is_some_and(|wipe| FILES.contains(&wipe.file));
         (*stage == Stage::Compaction(self.archive.committed.epoch), is_wiped)
     }
-    /// When `erase` has something to do again.
+    /// When `erase` next has work to do.
     pub(super) fn erase_at(&self) -> Option<Instant> {
         let wipe = self.erasing.as_ref()?.wipe.as_ref().filter(|wipe| !wipe.in_flight)?;
         // A write that lands after the mirror was emptied would bring entries back.
@@ -237,7 +239,7 @@ impl Log {
         true
     }
 
-    /// The mirror has the short entries.
+    /// Empties the mirror of `file`, because the mirror holds the bodies of short entries.
     fn empty_mirror(&mut self, file: u16) {
         let path = super::mirror::path(&self.options.directory, file);
         if fs::exists(&path) {
@@ -246,7 +248,7 @@ impl Log {
         }
     }
 
-    /// Takes the completion of a write of zeros.
+    /// Handles the completion of a write of zeros.
     pub(super) fn wiped(&mut self, outcome: Outcome, driver: &mut dyn Driver) {
         let wipe = self.erasing_mut().wipe.as_mut().expect("a write belongs to a wipe");
         wipe.in_flight = false;

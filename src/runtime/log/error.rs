@@ -5,7 +5,7 @@ use super::record::Flaw;
 use std::io;
 use std::path::PathBuf;
 
-/// What every message ends with when the node must not go on under its identity.
+/// The remedy that ends the message when the node must not continue under its identity.
 pub const REPLACE: &str = "This node must not vote again, because it may have acknowledged data that is now lost. Cure: leave it down; the \
                            cluster keeps working while a quorum remains. Replace it with a new node under a new id \
                            (`quorate ctl members replace`), or empty its data directory and start it with --rejoin";
@@ -23,19 +23,19 @@ pub enum LogError {
         /// The check that failed.
         flaw: Flaw,
     },
-    /// Segments that are needed are not there.
+    /// A needed segment is missing.
     #[error("{}: the segment with sequence {sequence} is missing or its header is damaged; the log needs {oldest} to {newest}. {REPLACE}", directory.display())]
     Missing {
         /// The log's directory.
         directory: PathBuf,
-        /// The one that is not there.
+        /// The sequence number of the missing segment.
         sequence: u32,
-        /// The oldest that is needed.
+        /// The sequence number of the oldest needed segment.
         oldest: u32,
-        /// The newest that is known of.
+        /// The sequence number of the newest known segment.
         newest: u32,
     },
-    /// A file that the log has had is not there.
+    /// One of the log's files is missing.
     #[error("{} is missing; the log had {files} files. {REPLACE}", file.display())]
     MissingFile {
         /// The path of the missing file.
@@ -43,7 +43,7 @@ pub enum LogError {
         /// The number of files that the log had.
         files: u16,
     },
-    /// The archive is not there.
+    /// The archive is missing or empty.
     #[error("{} is missing or empty; the log needs {bytes} bytes of archived records from it. {REPLACE}", file.display())]
     MissingArchive {
         /// The path of the missing file.
@@ -57,7 +57,7 @@ pub enum LogError {
         /// The log's directory.
         directory: PathBuf,
     },
-    /// The bytes of another node.
+    /// A file belongs to another node or shard.
     #[error("{} belongs to {found} shard {found_shard}, but this is {expected} shard {expected_shard}. Cure: give the node its own data directory", file.display())]
     Foreign {
         /// The segment's file.
@@ -71,7 +71,7 @@ pub enum LogError {
         /// The shard being recovered.
         expected_shard: u16,
     },
-    /// The bytes of another version of this program.
+    /// A file has a format version that this program does not support.
     #[error("{} has format version {found}, but this program supports version {known}. Start the release that wrote it", file.display())]
     Format {
         /// The segment's file.
@@ -86,9 +86,9 @@ pub enum LogError {
         "the log was last written in generation {log}, which the superblock (generation {superblock}) does not record: the superblock is an old copy. {REPLACE}"
     )]
     Generation {
-        /// The generation of the newest batch.
+        /// The incarnation number in the newest batch.
         log: u64,
-        /// The generation in the superblock.
+        /// The incarnation number in the superblock.
         superblock: u64,
     },
     /// A file operation failed.
@@ -99,16 +99,18 @@ pub enum LogError {
         /// The error from the operating system.
         error: io::Error,
     },
-    /// The disk failed while recovery wrote.
+    /// A write failed during recovery.
     #[error("{0}")]
     Fatal(Fatal),
 }
 
-/// Why a running log cannot go on: the node ends at once. A write or sync that fails for another reason than lack of space is never tried again, since the kernel may have
-/// dropped the pages and call the second sync a success (fsyncgate; Rebello et al., ATC '20).
+/// Why a running log cannot continue. The node exits at once.
+///
+/// A write or sync that fails for any reason except lack of space is never retried, because the kernel may
+/// have dropped the pages and report the second sync as a success (fsyncgate; Rebello et al., ATC '20).
 #[derive(Debug, thiserror::Error)]
 pub enum Fatal {
-    /// A write, or its sync.
+    /// A write or its sync failed.
     #[error("log: writing {} at offset {offset} failed: {error}. The write was not acknowledged. Check the disk, then start the node again", file.display())]
     Write {
         /// The segment's file.
@@ -128,7 +130,7 @@ pub enum Fatal {
         /// The error from the operating system.
         error: io::Error,
     },
-    /// A file or directory could not be made.
+    /// A file or directory could not be created or opened.
     #[error("log: {}: {error}. Check the disk and the directory's permissions, then start the node again", file.display())]
     Open {
         /// The file or directory.

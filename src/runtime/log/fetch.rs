@@ -19,25 +19,27 @@ use quorate_core::base::{GroupId, Slot, SortedSet};
 use quorate_core::wire::hop::{LogFetch, LogFetched, META_MAX, RecordKind, Stored};
 use std::collections::VecDeque;
 
-/// How many errands are under way at most, answers that nobody has taken included.
+/// The maximum number of fetches in progress, including answers that have not been taken yet.
 pub const FETCHES_MAX: usize = 8;
-/// How many of them read at a time.
+/// The maximum number of concurrent disk reads.
 const READS_MAX: usize = 4;
-/// Most bytes that one errand reads, unless its first entry is larger.
+/// The maximum number of bytes that one fetch reads, unless its first entry is larger.
 const READ_MAX: usize = 2 << 20;
-/// A read ends where the wanted bytes do, if that is within so many entries.
+/// A read ends exactly at the last wanted byte if finding that byte takes at most this many entries.
 const COUNTED_MAX: usize = 256;
-/// A read also ends before this many bytes of other groups' records, which cost more than another read.
+/// A read also stops at a gap of this many bytes of other groups' records, which would cost more than another
+/// read.
 const GAP_BYTES: u64 = 64 << 10;
 
-/// The errands of a log.
+/// A log's fetches: waiting, running and answered.
 #[derive(Default)]
 pub(super) struct Fetches {
     waiting: VecDeque<LogFetch>,
     running: Vec<Running>,
     answers: VecDeque<LogFetched>,
     counter: u64,
-    /// The groups that were dropped lately, if the log is not durable. It would otherwise wait for their entries.
+    /// The recently dropped groups, if the log is not durable. Fetches would otherwise wait for their entries
+    /// forever.
     dropped: SortedSet<GroupId>,
 }
 
@@ -48,41 +50,41 @@ struct Running {
     file: u16,
     /// Where the read begins.
     offset: u64,
-    /// For the archive, its length when the read began. Records can move behind that while the read runs.
+    /// For the archive, its length when the read began. Records can move beyond that offset during the read.
     archive_bytes: u64,
 }
 
 enum Step {
-    /// Nothing can be answered: it has left the log.
+    /// The first wanted entry is not available in the log, so the answer is empty.
     Gone,
-    /// It is not on disk yet.
+    /// The first wanted entry is not on disk yet.
     Wait,
-    /// Where the first entry lies, and how many bytes from there are wanted.
+    /// Read this many bytes, starting at the first entry's location.
     Read(Location, usize),
 }
 
 impl Log {
-    /// Whether another errand can be taken.
+    /// Whether the log can accept another fetch.
     pub(crate) fn can_fetch(&self) -> bool {
         let f = &self.fetches;
         f.waiting.len() + f.running.len() + f.answers.len() < FETCHES_MAX
     }
-    /// Takes an errand. Only while `can_fetch`.
+    /// Queues a fetch. Requires `can_fetch`.
     pub(crate) fn fetch(&mut self, fetch: LogFetch) {
         assert!(self.can_fetch());
         self.figures.fetches += 1;
         self.fetches.waiting.push_back(fetch);
     }
-    /// The next answer.
+    /// Takes the next answer.
     pub(crate) fn take_fetched(&mut self) -> Option<LogFetched> {
         self.fetches.answers.pop_front()
     }
-    /// Puts back an answer that could not be handed on.
+    /// Puts back an answer that could not be delivered.
     pub(crate) fn return_fetched(&mut self, fetched: LogFetched) {
         self.fetches.answers.push_front(fetched);
     }
 
-    /// Starts what can be started. Returns how many errands moved on.
+    /// Starts or answers as many waiting fetches as possible. Returns how many.
     pub(crate) fn run_fetches(&mut self, driver: &mut dyn Driver) -> usize {
         let mut moved = 0;
         for _ in 0..self.fetches.waiting.len() {
@@ -102,7 +104,7 @@ impl Log {
         }
         moved
     }
-    /// No entry of this group will come any more.
+    /// Records that `group` will get no more entries, so that fetches do not wait for them.
     pub(super) fn stop_fetching(&mut self, group: GroupId) {
         if !self.options.durable {
             let dropped = &mut self.fetches.dropped;
@@ -115,12 +117,13 @@ impl Log {
     fn is_on_disk(&self, at: Location) -> bool {
         at.is_archived() || at < self.durable_end
     }
-    /// One read's worth: entries of one segment, durable ones, within the errand's bounds.
+    /// Plans one disk read, which covers durable entries of a single segment within the fetch's limits.
     fn plan(&self, fetch: &LogFetch) -> Step {
         let group = self.index.group(fetch.group);
         let entry = |place| group.and_then(|group| group.entry(place));
         let Some(first) = entry(fetch.from) else {
-            // Nobody waits for a log that is not durable: what is asked for may still be on its way here.
+            // The replica does not wait for a log that is not durable, so the requested entry may not have
+            // reached the log yet.
             let newest = group.map_or(Slot::ZERO, |group| group.newest());
             let is_dropped = self.fetches.dropped.contains(&fetch.group);
             let is_to_come = !self.options.durable && newest < fetch.from && !is_dropped;
@@ -135,7 +138,8 @@ impl Log {
         let largest = record::batch_bytes(self.options.body_max);
         let bytes = fetch.bytes.clamp(largest, READ_MAX.max(largest));
         let extents = group.into_iter().flat_map(|group| group.entries_from(fetch.from));
-        // Values have no extents here. They end before the one behind the last that is wanted.
+        // The index has no extents for values. The wanted values end where the value after the last of them
+        // begins.
         let span = span(extents, fetch).or_else(|| {
             let behind = entry(Slot(fetch.from.0.saturating_add(fetch.count.max(1) as u64)))?;
             (behind.segment == first.segment && first < behind).then(|| behind.offset() - first.offset())
@@ -165,7 +169,7 @@ impl Log {
         self.fetches.answers.push_back(LogFetched { job, group, records });
     }
 
-    /// A read has completed.
+    /// Handles a completed read.
     pub(super) fn fetched(&mut self, completion: Completion, driver: &mut dyn Driver) {
         let id = completion.token.value & !FETCH;
         let index = self.fetches.running.iter().position(|r| r.id == id).expect("a read that was submitted");
@@ -174,7 +178,8 @@ impl Log {
         match completion.outcome {
             Outcome::Read(buffer) => {
                 match self.collect(&running, buffer.bytes()) {
-                    // Cut or moved meanwhile: plan anew, which may say that it is gone.
+                    // The entry was truncated or moved during the read. Plan again, which may find that it is
+                    // gone.
                     Ok(records) if records.is_empty() => self.fetches.waiting.push_back(running.fetch),
                     Ok(records) => self.answer(&running.fetch, records),
                     Err((offset, flaw)) => self.fail(Fatal::Damaged { file, offset, flaw }),
@@ -185,7 +190,7 @@ impl Log {
             _ => unreachable!("a read completes as read or failed"),
         }
     }
-    /// The entries that lie whole in what was read.
+    /// Verifies and returns the wanted entries that lie completely within `bytes`.
     fn collect(&self, running: &Running, bytes: &[u8]) -> Result<Vec<Stored>, (u64, Flaw)> {
         let LogFetch { group: id, from, count, bytes: most, .. } = running.fetch;
         let mut records = Vec::new();
@@ -204,7 +209,7 @@ impl Log {
             let rest = bytes.get(at as usize..).unwrap_or(&[]);
             let header = match RecordHeader::read(&self.keys, rest) {
                 Ok(header) => header,
-                // A later one may be cut off by the end of the read.
+                // An entry after the first may be cut off by the end of the read.
                 Err(_) if !records.is_empty() => break,
                 Err(flaw) => return Err(flawed(flaw)),
             };
@@ -224,7 +229,8 @@ impl Log {
     }
 }
 
-/// The bytes from the first wanted entry to the end of the last one that is worth reading with it. `None` if they are too many to count.
+/// The number of bytes from the first wanted entry to the end of the last one that is worth reading with it.
+/// `None` if that takes more than `COUNTED_MAX` entries.
 fn span(mut extents: impl Iterator<Item = Extent>, fetch: &LogFetch) -> Option<u64> {
     let body = |extent: Extent| (extent.bytes as usize).saturating_sub(record::RECORD_HEADER + META_MAX);
     let first = extents.next()?;

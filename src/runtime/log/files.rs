@@ -10,16 +10,16 @@ use crate::io::{Buffer, Completion, Driver, FileId, Op, Outcome, Token};
 use std::collections::VecDeque;
 use std::io;
 
-/// Reads are this large when they follow each other.
+/// The size of each read-ahead request during sequential reading.
 const AHEAD: usize = 1 << 20;
-/// So many are under way while what came is worked on.
+/// The maximum number of read-ahead requests in flight while the caller processes earlier data.
 const AHEAD_MAX: usize = 4;
-/// A read that follows no other.
-const GLANCE: usize = 64 << 10;
-/// Operations before there are agents; reads ahead are numbered above it.
+/// The minimum size of a read that does not continue the previous one.
+const RANDOM_READ_BYTES: usize = 64 << 10;
+/// The token for operations before the agents run. Read-ahead requests use higher values.
 pub(super) const TOKEN: Token = Token { agent: u8::MAX, value: 0 };
 
-/// A read that was submitted before anybody asked for it.
+/// A submitted read whose data has not been consumed yet.
 struct Ahead {
     token: Token,
     offset: u64,
@@ -35,10 +35,10 @@ pub(super) struct Files<'a> {
     sizes: Vec<u64>,
     /// The archive's file number, handle and size, if it is open.
     archive: Option<(u16, FileId, u64)>,
-    /// What is at hand of which file, and from where.
+    /// The file number and offset at which the buffered `bytes` begin.
     at: (u16, u64),
     bytes: Vec<u8>,
-    /// Reads of that file that go on where `bytes` end, in order.
+    /// The submitted reads that continue from the end of `bytes`, in order.
     ahead: VecDeque<Ahead>,
     spares: Vec<Buffer>,
     tokens: u64,
@@ -78,7 +78,7 @@ impl<'a> Files<'a> {
         }
         Ok(files)
     }
-    /// Opens the file of the archive that `mark` names. One that is missing has the size 0.
+    /// Opens the archive file that `mark` names. A missing file is treated as having size 0.
     pub(super) fn open_archive(&mut self, expected: &Expected, mark: Mark) -> Result<(), LogError> {
         let (number, options) = (mark.file(), OpenOptions { create: false, write: false, direct: true });
         let file = match self.driver.open(&segment::path(&expected.directory, number), options) {
@@ -89,7 +89,7 @@ impl<'a> Files<'a> {
         self.archive = Some((number, file, size));
         Ok(())
     }
-    /// Closes them all; tells the highest number.
+    /// Closes all files, and returns the highest segment file number.
     pub(super) fn close(mut self) -> u16 {
         self.forget();
         let last = self.files.iter().rposition(Option::is_some).map_or(0, |i| i + 1);
@@ -112,12 +112,12 @@ impl<'a> Files<'a> {
             _ => self.files[file as usize - 1].ok_or(io::ErrorKind::NotFound.into()),
         }
     }
-    /// Forgets what is at hand. Nothing is under way afterwards.
+    /// Discards the buffered bytes, and waits for all reads in flight.
     fn forget(&mut self) {
         self.at = (0, 0);
         self.bytes.clear();
         while !self.ahead.is_empty() {
-            // Whether it has failed is of no interest: nobody asked for it.
+            // Errors are ignored, because nobody asked for this data.
             if let Ok(buffer) = self.take() {
                 self.spares.push(buffer);
             }
@@ -135,7 +135,7 @@ impl<'a> Files<'a> {
         self.ahead.push_back(Ahead { token, offset, outcome: None });
         Ok(())
     }
-    /// Waits for the oldest read that is under way.
+    /// Waits for the oldest read in flight.
     fn take(&mut self) -> io::Result<Buffer> {
         let mut completions: Vec<Completion> = Vec::new();
         loop {
@@ -153,23 +153,23 @@ impl<'a> Files<'a> {
             }
         }
     }
-    /// Puts what was read behind what is at hand.
+    /// Waits for the oldest read and appends its data to the buffered bytes.
     fn append(&mut self) -> io::Result<()> {
         let buffer = self.take()?;
         self.bytes.extend_from_slice(buffer.bytes());
         self.spares.push(buffer);
-        // A read that came short makes those behind it useless.
+        // After a short read, the later reads start at the wrong offsets.
         while self.ahead.front().is_some_and(|next| next.offset != self.end()) {
             let buffer = self.take()?;
             self.spares.push(buffer);
         }
         Ok(())
     }
-    /// Where the bytes at hand end.
+    /// The file offset at which the buffered bytes end.
     fn end(&self) -> u64 {
         self.at.1 + self.bytes.len() as u64
     }
-    /// Keeps reads under way behind what is at hand.
+    /// Keeps read-ahead requests in flight beyond the buffered bytes.
     fn read_ahead(&mut self) -> io::Result<()> {
         let size = self.size(self.at.0);
         let mut offset = self.ahead.back().map_or(self.end(), |a| a.offset + AHEAD as u64);
@@ -194,11 +194,11 @@ impl Source for Files<'_> {
     fn read(&mut self, file: u16, offset: u64, len: usize) -> io::Result<&[u8]> {
         let size = self.size(file);
         let len = len.min(size.saturating_sub(offset) as usize);
-        let goes_on = self.at.0 == file && (self.at.1..=self.end()).contains(&offset);
-        if !goes_on {
+        let is_sequential = self.at.0 == file && (self.at.1..=self.end()).contains(&offset);
+        if !is_sequential {
             self.forget();
             self.at = (file, offset);
-            self.submit(offset, GLANCE.max(len).min(size.saturating_sub(offset) as usize))?;
+            self.submit(offset, RANDOM_READ_BYTES.max(len).min(size.saturating_sub(offset) as usize))?;
             self.append()?;
         } else if self.end() < offset + len as u64 {
             self.bytes.drain(..(offset - self.at.1) as usize);

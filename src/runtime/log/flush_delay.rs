@@ -10,7 +10,7 @@ use std::time::Duration;
 
 #[derive(Default)]
 pub(super) struct FlushDelay {
-    /// Another thread may change it at any time.
+    /// The delay in nanoseconds. Another thread may change it at any time.
     pub nanos: SharedCounter,
     /// Completions with their arrival times, oldest first. The log's window bounds their number.
     held: VecDeque<(Instant, Completion)>,

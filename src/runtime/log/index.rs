@@ -1,13 +1,18 @@
 //! The in-memory index of the log: the location of each group's live records, its newest vote and compaction
-//! index (floor), and how many bytes are live.
+//! record, and how many bytes are live.
+//!
+//! A compaction record (`RecordKind::Floor`) sets the group's *compaction point*, the slot up to which its
+//! log is no longer needed. A *preamble* is the copy of the newest votes and compaction records with which a
+//! segment begins. The *catalog* lists the groups, and is stored as a vote of group 0.
 //!
 //! How long a record is live:
 //!
-//! - An entry, until the group's floor reaches it, or an entry at or below its slot replaces it.
-//! - A note or a value, until the floor reaches it.
-//! - A vote, a view, a floor or the catalog (a vote of group 0), until a newer one is written.
+//! - An entry, until the group's compaction point reaches it, or an entry at or below its slot replaces it.
+//! - A note or a value, until the compaction point reaches it.
+//! - A vote, a view, a compaction record or the catalog, until a newer one is written.
 //!
-//! A `Reset` record also voids the group's entries, notes and values, and a `Drop` record voids everything of the group.
+//! A `Reset` record also voids the group's entries, notes and values, and a `Drop` record voids all of the
+//! group's records.
 
 use super::record::{self, BATCH_HEADER, Flaw, RecordHeader};
 use super::segment::FIRST_BATCH;
@@ -16,12 +21,13 @@ use quorate_core::wire::hop::{RecordKind, Stored};
 use quorate_core::wire::record::CATALOG_RECORDS;
 use std::collections::VecDeque;
 
-/// Where a record lies. Locations in segments order as the log does; `archive` describes the others.
+/// The location of a record. Locations in segments compare in log order. For locations in the archive, see
+/// `archive`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct Location {
-    /// The segment's sequence.
+    /// The segment's sequence number.
     pub segment: u32,
-    /// Bytes from the segment's start.
+    /// The offset in the segment, in bytes.
     pub position: u32,
 }
 
@@ -32,7 +38,7 @@ pub(super) struct Extent {
     pub bytes: u32,
 }
 
-/// Whether only the newest record of this kind counts: a vote or a floor.
+/// Whether only the newest record of this kind is live, as for votes and compaction records.
 pub(super) fn is_state(kind: RecordKind) -> bool {
     matches!(kind, RecordKind::Vote | RecordKind::View | RecordKind::Floor | RecordKind::Reset)
 }
@@ -45,9 +51,10 @@ pub(super) fn is_catalog(group: GroupId, kind: RecordKind) -> bool {
 pub(super) struct Usage {
     pub in_segments: u64,
     pub in_archive: u64,
-    /// The bytes of all votes and floors.
+    /// The total size of all votes and compaction records, in bytes.
     pub state_bytes: u64,
-    /// How many votes and floors each segment holds. Those of group 1 are in every preamble and do not count.
+    /// How many live votes and compaction records each segment holds. Those of group 1 are in every preamble
+    /// and do not count.
     pins: SortedMap<u32, u32>,
 }
 
@@ -66,7 +73,7 @@ impl Usage {
         extent.at = to;
         self.add(*extent);
     }
-    /// Replaces the extent of a group's vote or floor.
+    /// Replaces the extent of a group's vote or compaction record.
     fn set_state(&mut self, group: GroupId, state: &mut Option<Extent>, new: Option<Extent>) {
         let pins = |extent: Extent| group != GROUP_ONE && !extent.at.is_archived();
         if let Some(old) = std::mem::replace(state, new) {
@@ -86,62 +93,65 @@ impl Usage {
     }
 }
 
-/// What the log holds of one group.
+/// The index of one group's live records.
 #[derive(Clone, Debug, Default)]
 pub struct Group {
     /// The newest vote record.
     pub vote: Option<Stored>,
-    /// The newest, always as `RecordKind::Floor`: what a `Reset` voids lies before it, and goes before it.
+    /// The newest compaction record. A `Reset` is stored here as `RecordKind::Floor` too: the records that it
+    /// voids precede it in the log, and are released before it.
     pub compaction: Option<Stored>,
-    /// The floor as far as it is durable.
+    /// The highest compaction point that is durable.
     pub compacted_durably: Slot,
     vote_extent: Option<Extent>,
     compaction_extent: Option<Extent>,
-    /// The place of `entries[0]`.
+    /// The slot of `entries[0]`.
     first: Slot,
-    /// Each entry, at twelve bytes per slot.
+    /// The extent of each entry, which takes twelve bytes per slot.
     entries: VecDeque<Extent>,
-    /// Where the newest value of each place lies, of a group whose places are not filled in order. All lie above the floor.
+    /// The location of each slot's newest value, for a group that fills its slots out of order. All these
+    /// slots are above the compaction point.
     values: SortedMap<Slot, Location>,
-    /// All notes and values above the floor, in the order of the log.
+    /// All notes and values above the compaction point, in log order.
     notes: VecDeque<(Slot, Extent)>,
-    /// The archive may hold records of the group.
+    /// Whether the archive may hold records of the group.
     has_archived: bool,
 }
 
 impl Group {
-    /// Where the entry or value at `place` lies.
+    /// The location of the entry or value for the slot `place`.
     pub(crate) fn entry(&self, place: Slot) -> Option<Location> {
         let entry = self.entry_index(place).map(|index| self.entries[index].at);
         entry.or_else(|| self.values.get(&place).copied())
     }
-    /// The records of the entries from `place` on.
+    /// The extents of the entries from the slot `place` on.
     pub(super) fn entries_from(&self, place: Slot) -> impl Iterator<Item = Extent> {
         let first = self.entry_index(place).unwrap_or(self.entries.len());
         self.entries.range(first..).copied()
     }
-    /// The first place that has an entry, and the one after the last.
+    /// The range of slots that have entries.
     pub fn places(&self) -> std::ops::Range<u64> {
         self.first.0..self.first.0 + self.entries.len() as u64
     }
-    /// The highest place that has, or had, an entry or a value; 0 for none.
+    /// The highest slot that has, or had, an entry or a value, or 0 if there is none.
     pub(crate) fn newest(&self) -> Slot {
         let value = self.values.last_key_value().map_or(Slot::ZERO, |(place, _)| *place);
         Slot(self.places().end.saturating_sub(1)).max(value).max(self.compacted_slot())
     }
-    /// Up to which place entries are no longer needed.
+    /// The compaction point: the slot up to which entries are no longer needed.
     pub fn compacted_slot(&self) -> Slot {
         self.compaction.as_ref().map_or(Slot::ZERO, |f| f.place)
     }
-    /// Whether the entries begin right above the floor. Holds in a running log, and for a whole recovered one.
+    /// Whether the entries begin right after the compaction point. This holds in a running log, and once
+    /// recovery has read the whole log.
     pub(crate) fn is_dense(&self) -> bool {
         self.entries.is_empty() || self.first == self.compacted_slot().next()
     }
-    /// The newest vote and floor.
+    /// The newest vote and compaction record.
     pub(super) fn state(&self) -> impl Iterator<Item = Stored> + use<> {
         [self.vote.clone(), self.compaction.clone()].into_iter().flatten()
     }
-    /// The places that have a value, rising.
+    /// The slots that have a value, in ascending order.
     pub(super) fn value_places(&self) -> impl Iterator<Item = Slot> + Clone {
         self.values.keys().copied()
     }
@@ -168,7 +178,7 @@ impl Group {
         };
         extent.is_some_and(|extent| extent.at == at)
     }
-    /// Returns whether the entry replaced others.
+    /// Adds an entry. Returns whether it replaced others.
     fn put_entry(&mut self, usage: &mut Usage, place: Slot, extent: Extent) -> Result<bool, Flaw> {
         if self.entries.is_empty() || place < self.first {
             self.first = place;
@@ -193,7 +203,7 @@ impl Group {
         let drop = (compacted.0 + 1).saturating_sub(self.first.0).min(self.entries.len() as u64);
         self.entries.drain(..drop as usize).for_each(|passed| usage.remove(passed));
         self.first = Slot(self.first.0 + drop);
-        // A preamble repeats the floor, which passes nothing then.
+        // A preamble repeats the current compaction point, and then there is nothing to remove.
         if self.compacted_slot() < compacted {
             self.values = self.values.split_off(&compacted.next());
             self.notes
@@ -212,7 +222,7 @@ impl Group {
     }
 }
 
-/// All groups of the shard, in the order of their ids.
+/// The index of all of the shard's groups, ordered by id.
 #[derive(Clone, Debug, Default)]
 pub struct Index {
     groups: SortedMap<GroupId, Group>,
@@ -223,12 +233,12 @@ pub struct Index {
     catalogs: SortedMap<u32, bool>,
     /// The newest segment in which a group was dropped.
     dropped_in: u32,
-    /// A group other than group 1 has had records.
+    /// Whether any group other than group 1 has had records.
     is_shared: bool,
 }
 
 impl Index {
-    /// A group's, if it has any record.
+    /// The index of `group`, if it has any record.
     pub fn group(&self, group: GroupId) -> Option<&Group> {
         self.groups.get(&group)
     }
@@ -236,7 +246,7 @@ impl Index {
     pub(crate) fn groups(&self) -> impl Iterator<Item = (GroupId, &Group)> {
         self.groups.iter().map(|(id, g)| (*id, g))
     }
-    /// Takes a record in, in the order of the log. An error says that the record cannot follow what came before it.
+    /// Adds the next record of the log. Fails if the record cannot follow the earlier ones.
     #[cfg(test)]
     pub(crate) fn take(
         &mut self,
@@ -285,7 +295,8 @@ impl Index {
                 group.notes.push_back((place, extent));
                 usage.add(extent);
             }
-            // What lies at or below the floor leaves the log with its segment, and nothing may lead there.
+            // A record at or below the compaction point disappears with its segment, so the index must not
+            // point to it.
             RecordKind::Value | RecordKind::Note | RecordKind::Drop => (),
             RecordKind::Floor => group.advance_compaction(usage, stored()?, extent),
             RecordKind::Reset => {
@@ -309,17 +320,17 @@ impl Index {
             self.tombstones.insert(at);
         }
     }
-    /// A floor has become durable.
+    /// Records that the group's compaction up to `place` has become durable.
     pub(crate) fn mark_compacted(&mut self, group: GroupId, place: Slot) {
         if let Some(group) = self.groups.get_mut(&group) {
             group.compacted_durably = place.max(group.compacted_durably);
         }
     }
-    /// Everything so far has become durable.
+    /// Records that all compactions so far have become durable.
     pub(crate) fn all_durable(&mut self) {
         self.groups.values_mut().for_each(|g| g.compacted_durably = g.compacted_slot());
     }
-    /// The newest vote and floor of every group. The catalog comes first.
+    /// The newest vote and compaction record of every group. The catalog comes first.
     pub(crate) fn preamble(&self) -> impl Iterator<Item = Stored> {
         self.groups.values().flat_map(Group::state)
     }
@@ -341,12 +352,13 @@ impl Index {
         self.group(header.group)
             .is_some_and(|group| group.is_live(header.kind, header.place, header.location()))
     }
-    /// Whether the record may void archived ones: a `Drop`, a `Reset`, or an entry that replaced others. Live or
-    /// not, it must follow them into the archive, or recovery would bring them back.
+    /// Whether the record is a *tombstone*, one that may void archived records: a `Drop`, a `Reset`, or an
+    /// entry that replaced others. Live or not, it must follow those records into the archive, or recovery
+    /// would bring them back.
     pub(super) fn is_tombstone(&self, at: Location) -> bool {
         self.tombstones.contains(&at)
     }
-    /// Whether the oldest segment is needed for a vote, a floor, a tombstone or the catalog.
+    /// Whether the oldest segment is needed for a vote, a compaction record, a tombstone or the catalog.
     pub(super) fn is_pinned(&self, oldest: u32, has_archive: bool) -> bool {
         // Without an archive, replay is in order and must meet a catalog before the next segment's records.
         let leads = self.catalogs.contains_key(&oldest) && self.catalogs.get(&(oldest + 1)) != Some(&true);
@@ -354,26 +366,26 @@ impl Index {
             || self.usage.pins.get(&oldest).is_some_and(|pins| 0 < *pins)
             || self.tombstones.first().is_some_and(|at| at.segment == oldest)
     }
-    /// The oldest segment has left the log.
+    /// Removes the bookkeeping for the oldest segment, which has been retired.
     pub(super) fn forget_segment(&mut self, oldest: u32) {
         let pins = self.usage.pins.remove(&oldest);
         assert!(pins.is_none_or(|pins| pins == 0), "segment {oldest} still holds a vote or a floor");
         self.catalogs.remove(&oldest);
         self.tombstones = self.tombstones.split_off(&Location { segment: oldest + 1, position: 0 });
     }
-    /// A record of the group is on its way into the archive.
+    /// Notes that a record of `group` is being copied to the archive.
     pub(super) fn note_archived(&mut self, group: GroupId) {
         if let Some(group) = self.groups.get_mut(&group) {
             group.has_archived = true;
         }
     }
-    /// Adds what recovery has learned from dead records, which the index does not get to see.
+    /// Adds what recovery has learned from dead records, which are never passed to the index.
     pub(super) fn restore(&mut self, live: &super::live::Live) {
         live.archived_groups().for_each(|group| self.note_archived(group));
         self.tombstones.extend(&live.tombstones);
         (self.dropped_in, self.is_shared) = (live.dropped_in, true);
     }
-    /// The record at `from` has been copied to `to`. Nothing changes if it has died meanwhile.
+    /// Notes that the record at `from` has been copied to `to`. Does nothing if the record is no longer live.
     pub(super) fn relocate(&mut self, stored: &Stored, from: Location, to: Location) {
         let Stored { group: id, kind, place, .. } = *stored;
         let Some(group) = self.groups.get_mut(&id).filter(|group| group.is_live(kind, place, from)) else {
@@ -406,9 +418,9 @@ mod tests {
     use quorate_core::base::{Body, Ticket};
     use quorate_core::wire::hop::Meta;
 
-    /// Its segment goes, and nothing may lead there.
+    /// A compacted value's segment will be released, so the index must not point to it.
     #[test]
-    fn a_value_is_found_above_the_floor_only_and_of_each_place_the_newest() {
+    fn only_the_newest_value_of_an_uncompacted_slot_is_found() {
         let mut index = Index::default();
         let mut position = 0;
         let mut take = |kind, place| {

@@ -22,7 +22,7 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// Reads are this large.
+/// The size of each read.
 const WINDOW: usize = 1 << 20;
 
 /// The contents of a superblock, as `quorate inspect` reports them.
@@ -36,23 +36,23 @@ pub struct SuperblockReport {
     pub node: u8,
     /// How often the node has started.
     pub generation: u64,
-    /// Whether a log has been begun.
+    /// Whether the node has created its log.
     pub established: bool,
     /// The state of each of the two copies, as text.
     pub copies: [String; 2],
-    /// Which of them this version can start by.
+    /// For each copy, whether this version can start from it.
     pub is_valid: [bool; 2],
 }
 
-/// One thing in a log, in the order of the log.
+/// One item of a log listing. Items come in log order.
 #[derive(Clone, Debug, Serialize)]
 #[serde(tag = "line", rename_all = "snake_case")]
 pub enum Line {
-    /// The archive begins. It comes before the segments.
+    /// The start of the archive, which precedes the segments.
     Archive {
         /// The archive's file.
         file: PathBuf,
-        /// It rises by one with each compaction.
+        /// The archive's epoch, which increases by one with each compaction.
         epoch: u32,
         /// The archive's length, in bytes.
         bytes: u64,
@@ -67,27 +67,27 @@ pub enum Line {
         kind: String,
         /// Its slot, for kinds that have one.
         place: u64,
-        /// Bytes of its body.
+        /// The length of its body, in bytes.
         body_bytes: u32,
         /// The body's digest, in hexadecimal.
         digest: String,
     },
-    /// A segment begins.
+    /// The start of a segment.
     Segment {
         /// The segment's file.
         file: PathBuf,
-        /// Its place in the log.
+        /// The segment's sequence number.
         sequence: u32,
         /// The segment's size, in bytes.
         bytes: u32,
-        /// The life of the node that prepared it.
+        /// The incarnation of the node that prepared the segment.
         generation: u64,
     },
     /// A batch: the records of one disk write.
     Batch {
         /// The batch's number, from 1.
         number: u64,
-        /// The segment that it lies in.
+        /// The sequence number of the batch's segment.
         segment: u32,
         /// The batch's offset in the segment, in bytes.
         offset: u32,
@@ -95,38 +95,38 @@ pub enum Line {
         bytes: u32,
         /// The number of records in the batch.
         records: u32,
-        /// Up to which batch all were durable when it was submitted.
+        /// All batches up to this number were durable when this one was submitted.
         durable_through: u64,
         /// The oldest segment that was needed.
         oldest_segment: u32,
-        /// The life of the node that wrote it.
+        /// The incarnation of the node that wrote the batch.
         generation: u64,
     },
-    /// A record of that batch.
+    /// A record of the preceding batch.
     Record {
         /// The record's offset in the segment, in bytes.
         offset: u32,
         /// The group that the record belongs to.
         group: u32,
-        /// What it does to the group's places.
+        /// The record's kind.
         kind: String,
-        /// Its place, for kinds that have one.
+        /// Its slot, for kinds that have one.
         place: u64,
-        /// Its ticket in the life that wrote it.
+        /// Its ticket: its sequence number within the incarnation that wrote it.
         ticket: u64,
-        /// Bytes of its head of the protocol.
+        /// The length of its protocol metadata, in bytes.
         meta_bytes: usize,
-        /// Bytes of its body.
+        /// The length of its body, in bytes.
         body_bytes: u32,
         /// The body's digest, in hexadecimal.
         digest: String,
     },
 }
 
-/// What a log amounts to.
+/// A summary of a log.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct LogReport {
-    /// Segment files, those not needed included.
+    /// The number of segment files, including those that are no longer needed.
     pub files: usize,
     /// The number of segments still needed.
     pub segments: u64,
@@ -134,15 +134,15 @@ pub struct LogReport {
     pub batches: u64,
     /// The number of records in those segments.
     pub records: u64,
-    /// Bytes of the batches.
+    /// The total size of those batches, in bytes.
     pub bytes: u64,
-    /// The newest batch that a later one calls durable.
+    /// The newest batch that a later one records as durable.
     pub durable_through: u64,
     /// The newest batch.
     pub last_batch: u64,
-    /// The life of the node that wrote it.
+    /// The incarnation of the node that wrote the newest batch.
     pub generation: u64,
-    /// What is wrong with the bytes behind the last batch, which a start would cut.
+    /// What is wrong with the torn tail after the last batch, if there is one. Startup would truncate it.
     pub torn: Option<String>,
     /// One report per group.
     pub groups: Vec<GroupReport>,
@@ -155,12 +155,12 @@ pub struct LogReport {
     pub catalog: Option<Catalog>,
 }
 
-/// What the archive of a log holds.
+/// A summary of a log's archive.
 #[derive(Clone, Debug, Serialize)]
 pub struct ArchiveReport {
     /// The archive's file.
     pub file: PathBuf,
-    /// It rises by one with each compaction.
+    /// The archive's epoch, which increases by one with each compaction.
     pub epoch: u32,
     /// The archive's length, in bytes. The file may be longer.
     pub bytes: u64,
@@ -170,26 +170,27 @@ pub struct ArchiveReport {
     pub live_bytes: u64,
 }
 
-/// What a log holds of one group.
+/// A summary of one group's records in a log.
 #[derive(Clone, Debug, Serialize)]
 pub struct GroupReport {
     /// The group's id.
     pub group: u32,
-    /// Places at and below it are no longer needed.
+    /// The compaction point. Slots at and below it are no longer needed.
     pub floor: u64,
-    /// The first place with an entry.
+    /// The first slot with an entry.
     pub first: u64,
-    /// The last; one below the first when there is none.
+    /// The last slot with an entry, or `first - 1` if there is none.
     pub last: u64,
     /// Whether there is a vote.
     pub vote: bool,
     /// Bytes of its records that are still needed.
     pub live_bytes: u64,
-    /// The part of those that is in the archive.
+    /// The part of `live_bytes` that is in the archive.
     pub archived_bytes: u64,
 }
 
-/// Reads a data directory's superblock. Fails as a start would, but for whose it is.
+/// Reads a data directory's superblock. Fails where startup would, except that it does not check which node
+/// owns the directory.
 pub fn superblock(data: &Path) -> Result<SuperblockReport, SuperblockError> {
     let (file, bytes) = read_superblock(data)?;
     let Superblock { identity, generation, established, .. } = superblock::validate(&file, &bytes, None)?;
@@ -203,7 +204,7 @@ pub fn superblock(data: &Path) -> Result<SuperblockReport, SuperblockError> {
     let is_valid = found.map(|copy| matches!(copy, Copy::Valid(_)));
     Ok(SuperblockReport { file, cluster, node: identity.node.0, generation, established, copies, is_valid })
 }
-/// Whose data directory it is.
+/// Returns the cluster and node that own a data directory.
 pub fn identity(data: &Path) -> Result<Identity, SuperblockError> {
     let (file, bytes) = read_superblock(data)?;
     superblock::validate(&file, &bytes, None).map(|s| s.identity)
@@ -218,8 +219,8 @@ fn read_superblock(data: &Path) -> Result<(PathBuf, Vec<u8>), SuperblockError> {
     }
 }
 
-/// Reads and checks a shard's log in a data directory. `progress` is told how many bytes of how many are done, `tell` everything that
-/// is there. Fails as a start would.
+/// Reads and checks a shard's log in a data directory. Calls `progress` with the bytes done and the total,
+/// and `tell` with every item of the log. Fails where startup would.
 pub fn log(
     data: &Path,
     identity: Identity,

@@ -1,9 +1,10 @@
-//! The first of two passes over a log that has an archive. It finds out which records are live.
+//! The first of two recovery passes over a log that has an archive. It finds out which records are live
+//! (still needed).
 //!
-//! Such a log is a subsequence of what was appended, with gaps. For example, the archive holds entries 5 to 14,
-//! entries 15 to 20 were left out because a later leader replaced them, and the next segment begins with entry
-//! 21. Only a later record tells whether 21 is dead or the floor has passed 14. The second pass therefore
-//! replays only the live records, which have no gaps.
+//! Such a log is a subsequence of what was appended, with gaps. For example, the archive holds entries 5 to
+//! 14, entries 15 to 20 were left out because a later leader replaced them, and the next segment begins with
+//! entry 21. Only a later record tells whether 21 is dead or the log was compacted beyond 14. The second pass
+//! therefore replays only the live records, which have no gaps.
 
 use super::LogError;
 use super::index::{self, Location};
@@ -33,7 +34,7 @@ struct Group {
     compacted_slot: Slot,
     /// The newest `Reset` or `Drop`.
     void_before: Option<Location>,
-    /// By rising place, possibly with gaps.
+    /// The live entries in slot order, possibly with gaps.
     entries: VecDeque<(Slot, Location)>,
     has_archived: bool,
 }

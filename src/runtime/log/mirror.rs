@@ -1,14 +1,18 @@
-//! The *mirror*: a second copy of the log without the long bodies, which peers can supply. It tells which records a damaged range held.
+//! The *mirror*: a second copy of the log without the long bodies, which peers can supply. After damage to
+//! the log, it tells which records the damaged range held.
 //!
 //! ```text
 //! file    chunk...
 //! chunk   batch... | zeros up to a multiple of 4096 bytes
 //! batch   header | (record header | metadata | body, unless it is left out)...
 //! ```
-//! Each file of the log has one in another directory. A batch is copied once it is durable, and keeps its checksums, so a stale or torn copy
-//! is recognised. Nothing waits for the copy and it is not synced: every start completes it.
 //!
-//! The first batch after an empty one is copied without delay. So a mirror that ends with an empty batch shows that the log ended there too.
+//! Each file of the log has a mirror file in another directory. A batch is copied once it is durable, and
+//! keeps its checksums, so a stale or torn copy is recognised. Nothing waits for the copy and it is not
+//! synced. Instead, recovery completes the mirror at every start.
+//!
+//! The first batch after an empty one is copied without delay. So a mirror that ends with an empty batch
+//! shows that the log ended there too.
 
 use super::index::Location;
 use super::record::{BATCH_HEADER, BatchHeader, Keys, RECORD_HEADER, RecordHeader, u32_at};
@@ -27,9 +31,10 @@ use std::time::Duration;
 /// A chunk is written after this time, or at this size.
 const DELAY: Duration = Duration::from_millis(100);
 const CHUNK_BYTES: usize = 256 << 10;
-/// The oldest of more chunks is dropped.
+/// The maximum number of queued chunks. Beyond it, the oldest is dropped.
 const CHUNKS_MAX: usize = 64;
-/// Shorter bodies cost little more than their headers. They include members, and the votes that a region logs for its overlay.
+/// The longest entry body that the mirror keeps. Such bodies cost little more than their headers. They
+/// include memberships, and the votes that a region logs for its overlay.
 pub const MIRRORED_BODY_BYTES_MAX: usize = 512;
 
 /// Whether a peer may have the body of such a record.
@@ -37,12 +42,12 @@ pub(super) fn is_replicated(kind: u8) -> bool {
     [RecordKind::Entry as u8, RecordKind::Value as u8].contains(&kind)
 }
 
-/// Whether the mirror lacks this body.
+/// Whether the mirror omits a body of this kind and length.
 pub(super) fn is_left_out(kind: u8, len: usize) -> bool {
     MIRRORED_BODY_BYTES_MAX < len && is_replicated(kind)
 }
 
-/// The mirror of the log in this directory.
+/// The directory of the mirror, for the log in the directory `log`.
 pub(super) fn directory(log: &Path) -> PathBuf {
     let name = log.file_name().unwrap_or_default().to_string_lossy();
     log.with_file_name(name.replacen("wal", "headers", 1))
@@ -117,14 +122,14 @@ struct FileCopy {
     bytes: Vec<u8>,
     count: usize,
     last: Location,
-    /// It has a batch that a loss of power could still take from the log.
-    is_doubtful: bool,
+    /// Whether it includes a batch that a power failure could still remove from the log.
+    may_be_volatile: bool,
 }
 
 /// Completes the mirror while recovery reads the log.
 #[derive(Default)]
 pub(super) struct Refill {
-    /// Those that are not written yet. The last is being read.
+    /// The copies that are not written yet. The last is of the file that recovery is reading.
     copies: Vec<FileCopy>,
     /// Where the next chunk of each file goes.
     ends: SortedMap<u16, u64>,
@@ -132,7 +137,7 @@ pub(super) struct Refill {
 
 impl Refill {
     pub fn begin(&mut self, keys: &Keys, log: &Path, file: u16) {
-        if let Some(copy) = self.copies.pop_if(|copy| !copy.is_doubtful) {
+        if let Some(copy) = self.copies.pop_if(|copy| !copy.may_be_volatile) {
             self.write(keys, log, &copy);
         }
         self.copies.push(FileCopy { file, ..FileCopy::default() });
@@ -142,13 +147,14 @@ impl Refill {
         copy(bytes, &mut own.bytes);
         own.count += 1;
         own.last = Location { segment: header.segment, position: header.position };
-        own.is_doubtful = !own.last.is_archived() && durable_through < header.number;
+        own.may_be_volatile = !own.last.is_archived() && durable_through < header.number;
     }
-    /// Call it once all that was read is durable.
+    /// Writes the remaining copies. Call it once everything that recovery has read is durable.
     pub fn end(&mut self, keys: &Keys, log: &Path) {
         std::mem::take(&mut self.copies).iter().for_each(|copy| self.write(keys, log, copy));
     }
-    /// A failure leaves the log without a second copy, as it was.
+    /// Rewrites a mirror file unless it is already complete. A failure is ignored: the log then still lacks
+    /// this second copy.
     fn write(&mut self, keys: &Keys, log: &Path, FileCopy { file, bytes, count, last, .. }: &FileCopy) {
         if bytes.is_empty() {
             return;
@@ -160,7 +166,8 @@ impl Refill {
         };
         let own = batches(keys, &old).map(|batch| batch.location()).filter(is_own);
         let found = own.fold((0, None), |(count, _), at| (count + 1, Some(at)));
-        // The end of a segment can be destroyed, which shows only when the next is read.
+        // Keep a mirror that has more batches than the segment. The segment's end may be destroyed, which
+        // shows only when the next segment is read.
         let has_more = !last.is_archived() && Some(*last) < found.1;
         let is_complete = has_more || found == (*count, Some(*last));
         let write = || {
@@ -176,9 +183,9 @@ impl Refill {
 
 struct Chunk {
     file: u16,
-    /// It begins the file anew.
+    /// Whether the chunk is written at the start of the file.
     is_first: bool,
-    /// The batch of the log that must be durable first.
+    /// The number of the log batch that must be durable before the chunk is written.
     through: u64,
     due: Instant,
     bytes: Vec<u8>,
@@ -192,7 +199,7 @@ pub(super) struct Mirror {
     ends: SortedMap<u16, u64>,
     open: Option<(u16, FileId)>,
     in_flight: bool,
-    /// The newest batch of the segments has records.
+    /// Whether the newest batch of the segments has records.
     is_busy: bool,
 }
 
@@ -201,7 +208,7 @@ impl Mirror {
         Mirror { ends: refill.ends, ..Mirror::default() }
     }
 
-    /// Takes a batch of `file` that is durable together with the log's batch `through`.
+    /// Queues the copy of a batch of `file`. It is written once the log's batch `through` is durable.
     pub fn add(&mut self, now: Instant, file: u16, is_first: bool, through: u64, batch: &[u8]) {
         let is_open = |chunk: &Chunk| chunk.file == file && !is_first && now < chunk.due;
         if !self.chunks.back().is_some_and(is_open) {
@@ -225,11 +232,11 @@ impl Mirror {
             chunk.due = now;
         }
         if ends_pause {
-            self.hurry(now);
+            self.make_all_due(now);
         }
     }
 
-    fn hurry(&mut self, now: Instant) {
+    fn make_all_due(&mut self, now: Instant) {
         self.chunks.iter_mut().for_each(|chunk| chunk.due = chunk.due.min(now));
     }
 
@@ -247,14 +254,15 @@ impl Mirror {
 }
 
 impl Log {
-    /// When `write_mirror` has something to do.
+    /// When `write_mirror` next has work to do.
     #[inline]
     pub(super) fn mirror_at(&self) -> Option<Instant> {
         let mirror = self.mirror.as_ref().filter(|mirror| !mirror.in_flight)?;
         mirror.chunks.front().filter(|chunk| chunk.through <= self.durable_through).map(|chunk| chunk.due)
     }
 
-    /// Writes the next chunk if it is due. Returns whether it was. One that cannot be written is dropped.
+    /// Writes the next chunk if it is due, and returns whether it was. A chunk that cannot be written is
+    /// dropped.
     #[inline]
     pub(super) fn write_mirror(&mut self, driver: &mut dyn Driver) -> bool {
         let is_due = self.mirror_at().is_some_and(|at| at <= driver.now());
@@ -269,7 +277,8 @@ impl Log {
         let (token, mirror) = (self.token(MIRROR), self.mirror.as_mut()?);
         let Chunk { file, is_first, bytes, .. } = mirror.chunks.pop_front()?;
         if is_first && self.space_max.get() != u64::MAX {
-            // The copies grow with the share of short records, so a short disk gets back those that nothing needs.
+            // The mirror can be large if many records are short. When disk space is low, empty the mirrors of
+            // free files.
             for free in &self.free {
                 let _ = fs::File::open_or_create(&path(&self.options.directory, free.file), 0o666)
                     .and_then(|it| it.set_len(0));
@@ -288,11 +297,12 @@ impl Log {
         Some(())
     }
 
-    /// Ends the log with an empty batch, and copies all of it. Returns whether it has done a step.
+    /// Does a step of closing the log: ends it with a durability marker and flushes the mirror. Returns
+    /// whether it wrote the marker.
     #[cold]
     pub(super) fn close(&mut self, driver: &mut dyn Driver) -> bool {
         let wrote_marker = self.write_marker(driver);
-        self.mirror.iter_mut().for_each(|mirror| mirror.hurry(driver.now()));
+        self.mirror.iter_mut().for_each(|mirror| mirror.make_all_due(driver.now()));
         if self.mirror.as_ref().is_none_or(|it| self.is_quiet() && it.chunks.is_empty() && !it.in_flight) {
             self.health.is_closed.set(1);
         }

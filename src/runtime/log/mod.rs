@@ -1,10 +1,11 @@
 //! The write-ahead log: one stream per shard, shared by the shard's groups.
 //!
-//! The principal type is [`Log`], which [`LogAgent`] connects to the replica. A record is a byte string with a
-//! group, a kind and a slot (`wire::hop::Stored`), and this module does not interpret the bytes. Records are
-//! grouped into *batches*, each of which is one durable write. Batches are appended to *segments*: files of
-//! fixed size that are zeroed once and then reused indefinitely. Each record has an increasing sequence number,
-//! its *ticket*. Durability is reported as the highest ticket up to which all records are on stable storage.
+//! The principal type is [`Log`], which [`LogAgent`] connects to the replica. A record is a byte string with
+//! a group, a kind and a slot (`wire::hop::Stored`), and this module does not interpret the bytes. Records
+//! are grouped into *batches*, each of which is one durable write. Batches are appended to *segments*: files
+//! of fixed size that are zeroed once and then reused indefinitely. Each record has an increasing sequence
+//! number, its *ticket*. Durability is reported as the highest ticket up to which all records are on stable
+//! storage.
 //!
 //! ```text
 //! segment   header block | batch | batch | ... | unused
@@ -12,15 +13,18 @@
 //! record    header | metadata | body
 //! ```
 //!
-//! `record` and `segment` define these formats. `writer` tracks the writes in flight, and `compact` creates and
-//! reuses segments. `scan` and `recover` read the log after a crash, and `fetch` reads old entries.
+//! `record` and `segment` define these formats. `writer` tracks the writes in flight, and `compact` creates
+//! and reuses segments. `scan` and `recover` read the log after a crash, and `fetch` reads old entries.
 //!
-//! Segments are released oldest first (`retire`). When an idle or stalled group still needs the oldest one, its live
-//! records are copied (`rewrite`) to the *archive* (`archive`), which recovery reads before the segments (`live`).
+//! Segments are released oldest first (`retire`). When an idle or stalled group still needs the oldest one,
+//! its live records are copied (`rewrite`) to the *archive* (`archive`), which recovery reads before the
+//! segments (`live`).
 //!
-//! The `mirror` is a second copy of all but the bodies of entries. `repair` restores the files from it, and `scrub` looks for damage.
+//! The `mirror` is a second copy of everything except the bodies of entries. `repair` restores the files from
+//! it, and `scrub` looks for damage.
 //!
 //! # Distinguishing a torn tail from damage
+//!
 //! Every batch contains its predecessor's checksum, so the batches after a bad one can be reached only by
 //! skipping it. Every batch header also records two facts that held when it was submitted: up to which batch
 //! the log was durable, and the oldest segment still needed.
@@ -28,14 +32,15 @@
 //! A bad batch that a later header records as durable is damage. The node may have acknowledged its contents,
 //! so it must not continue without them (protocol-aware recovery, Alagappan et al., FAST '18). A bad batch
 //! that no header records as durable is the torn tail of the previous run, and is truncated. After a short
-//! idle period the log writes an empty batch as a durability marker (a *seal*), so the last acknowledged
-//! batch is ambiguous only for that period.
+//! idle period the log writes an empty batch as a *durability marker*, so the last acknowledged batch is
+//! ambiguous only for that period.
 //!
 //! # Why batches after a truncation never become valid again
+//!
 //! The batch that reuses a truncated batch's number carries the new run's incarnation number, so its checksum
-//! differs and the old successors no longer chain to anything. What their headers record remains true, because
-//! none of them records a truncated batch as durable. The truncated batch itself is erased, because its
-//! replacement may be written to the next segment.
+//! differs and the old successors no longer chain to anything. The facts in their headers remain true,
+//! because none of them records a truncated batch as durable. The truncated batch itself is erased, because
+//! its replacement may be written to the next segment.
 
 pub(crate) mod agent;
 mod archive;

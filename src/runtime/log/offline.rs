@@ -14,7 +14,7 @@ use quorate_core::wire::hop::Stored;
 use std::io::{self, Write};
 use std::path::Path;
 
-/// Begins a log in an empty directory, and makes `records` durable in it. Their tickets count from 1.
+/// Creates a log in an empty directory, and writes `records` to it durably. Their tickets count from 1.
 pub fn create(driver: &mut dyn Driver, options: Options, records: Vec<Stored>) -> Result<(), LogError> {
     let file = options.directory.clone();
     let mut log = Log::recover(driver, options, &mut |_| {})?;
@@ -41,7 +41,8 @@ pub fn create(driver: &mut dyn Driver, options: Options, records: Vec<Stored>) -
     Ok(())
 }
 
-/// Like `replay`, for a log that may be damaged. A record whose body is wrong comes with the digest of the right one.
+/// Reads the records of a log that may be damaged. A record whose body is damaged is emitted with the digest
+/// of the correct body.
 pub fn salvage(
     data: &Path,
     identity: Identity,
@@ -53,7 +54,7 @@ pub fn salvage(
     if outcome.is_ok() && is_whole {
         return read(data, (identity, shard), true, emit);
     }
-    // The node's own files stay as they are.
+    // Repair a temporary copy, so that the node's own files stay unchanged.
     let (log, copy) = (super::directory(data, shard), tempfile::tempdir());
     let copy = copy.map_err(|error| LogError::Io { file: std::env::temp_dir(), error })?;
     for from in [mirror::directory(&log), log] {
@@ -68,7 +69,7 @@ pub fn salvage(
     read(copy.path(), (identity, shard), true, emit)
 }
 
-/// A block that cannot be read becomes zeros.
+/// Copies the files of a directory. A block that cannot be read is copied as zeros.
 fn copy_readable(from: &Path, to: &Path) -> io::Result<()> {
     crate::fs::create_directory(to)?;
     for path in crate::fs::list(from).unwrap_or_default() {
@@ -94,7 +95,7 @@ fn read(
     let (keys, mut files) = (Keys::derive(&identity, shard), Files::open(&expected.directory)?);
     let mut survey = expected.survey(&keys, &mut files)?;
     if is_salvaged {
-        super::repair::hear_mirror(&keys, &expected.directory, &mut survey);
+        super::repair::merge_mirror(&keys, &expected.directory, &mut survey);
     }
     let live = Live::find(&expected, &keys, &mut files, &survey)?;
     live.iter().filter_map(|live| live.catalog.clone()).for_each(|catalog| emit(catalog, None));

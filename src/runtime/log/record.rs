@@ -2,8 +2,8 @@
 //! cluster, node and shard, and covers the position of the bytes, so stale, foreign and misdirected bytes
 //! fail verification.
 //!
-//! A record's checksum covers its header, which includes the body's digest and the previous checksum, and its
-//! meta. It covers the body only through that digest, which arrives with the body and which recovery
+//! A record's checksum covers its metadata and its header, which includes the body's digest and the previous
+//! checksum. It covers the body only through that digest, which arrives with the body and which recovery
 //! recomputes. A batch header holds the checksum of the previous batch header, where the chain of its records
 //! starts, and the checksum of its last record, where that chain ends. One chain thus runs through the whole
 //! log.
@@ -18,26 +18,26 @@ use quorate_core::base::{Body, Digest, GroupId, Slot, Ticket};
 use quorate_core::wire::hop::{META_MAX, Meta, RecordKind, Stored};
 use std::fmt;
 
-/// A truncated keyed BLAKE3.
+/// A truncated keyed BLAKE3 hash.
 pub type Checksum = [u8; 16];
 
-/// Bytes of a batch header.
+/// The size of a batch header, in bytes.
 pub const BATCH_HEADER: usize = 128;
-/// Bytes of a record's head.
+/// The size of a record header, in bytes.
 pub(crate) const RECORD_HEADER: usize = 112;
 
 const BATCH_MAGIC: u64 = u64::from_le_bytes(*b"QUOBATCH");
 
-/// Bytes that a record takes.
+/// The size of a record on disk, in bytes.
 pub(crate) fn record_bytes(stored: &Stored) -> usize {
     RECORD_HEADER + stored.meta.bytes().len() + stored.body.len()
 }
-/// Most bytes of a batch that holds one record with a body of `body` bytes.
+/// The maximum size of a batch that holds one record with a body of `body` bytes.
 pub fn batch_bytes(body: usize) -> usize {
     (BATCH_HEADER + RECORD_HEADER + META_MAX + body).next_multiple_of(ALIGN)
 }
 
-/// What checksums are keyed with: one key for batch headers, one for records.
+/// The checksum keys: one for batch headers, one for records.
 #[derive(Clone)]
 pub struct Keys {
     batch: [u8; 32],
@@ -45,7 +45,7 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Those of a shard of a node of a cluster.
+    /// Derives the keys for one shard of a node.
     pub fn derive(identity: &Identity, shard: u16) -> Keys {
         let mut material = [0; 19];
         material[..16].copy_from_slice(&identity.cluster);
@@ -62,14 +62,14 @@ fn sum(key: &[u8; 32], bytes: &[u8]) -> Checksum {
     blake3::keyed_hash(key, bytes).as_bytes()[..16].try_into().expect("16 of 32 bytes")
 }
 
-/// Why bytes do not verify.
+/// Why bytes of the log fail verification.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Flaw {
     /// No batch begins here.
     NoBatch,
     /// The batch header's checksum is wrong.
     BatchChecksum,
-    /// The batch was written for another place.
+    /// The batch or record was written for another position.
     Misplaced,
     /// The batch does not follow the one before it.
     BatchChain,
@@ -81,9 +81,9 @@ pub enum Flaw {
     RecordChain,
     /// The kind is unknown.
     Kind,
-    /// The body does not have the digest that its head names.
+    /// The body does not match the digest in its record header.
     Body,
-    /// An entry's place leaves a hole above its predecessors.
+    /// An entry's slot leaves a gap after the preceding entries.
     Hole,
 }
 
@@ -104,34 +104,35 @@ impl fmt::Display for Flaw {
     }
 }
 
-/// The start of a batch. Its statements (`durable_through`, `oldest`, `files`) were true when it was submitted.
+/// The header of a batch. Its statements about the log (`durable_through`, `oldest`, `files`) were true when
+/// the batch was submitted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BatchHeader {
-    /// The checksum of the header before it. The first record names it too.
+    /// The checksum of the previous batch header. The batch's first record has it as its `previous` too.
     pub previous: Checksum,
     /// The checksum of its last record; `previous` when it has none.
     pub last: Checksum,
-    /// Counts batches from 1, without holes.
+    /// The batch's number. Batches are numbered consecutively from 1.
     pub number: u64,
     /// Every batch up to this number was durable.
     pub durable_through: u64,
-    /// The life of the node that wrote it.
+    /// The incarnation of the node that wrote the batch.
     pub generation: u64,
-    /// The ticket of its first record; for people.
+    /// The ticket of the batch's first record. It serves only for diagnosis.
     pub first_ticket: u64,
-    /// Segments with a lower sequence were no longer needed.
+    /// Segments with a lower sequence number were no longer needed.
     pub oldest: u32,
-    /// The sequence of the segment that it lies in.
+    /// The sequence number of the batch's segment.
     pub segment: u32,
     /// The batch's offset in the segment, in bytes.
     pub position: u32,
-    /// Its bytes, a whole number of blocks.
+    /// The batch's length in bytes, a whole number of blocks.
     pub length: u32,
-    /// Its bytes up to the end of the last record; zeros follow.
+    /// The length up to the end of the last record. Zeros follow.
     pub used: u32,
     /// The number of records in the batch.
     pub records: u32,
-    /// So many segment files existed.
+    /// The number of segment files that existed.
     pub files: u16,
 }
 
@@ -153,7 +154,7 @@ impl BatchHeader {
     pub(crate) fn write(&self, keys: &Keys, out: &mut [u8]) -> Checksum {
         self.write_with(keys, Mark::default(), out)
     }
-    /// Like `write`, and states the end of the archive.
+    /// Like `write`, but also records the end of the archive.
     pub(super) fn write_with(&self, keys: &Keys, archive: Mark, out: &mut [u8]) -> Checksum {
         out[..BATCH_HEADER].fill(0);
         archive.write(out);
@@ -180,7 +181,8 @@ impl BatchHeader {
             && self.length.is_multiple_of(ALIGN as u32)
             && u64::from(self.length) <= space
     }
-    /// Reads the header at the start of `bytes`, with its checksum. Where it lies and what it follows is for the caller to compare.
+    /// Reads and verifies the header at the start of `bytes`, and returns it with its checksum. The caller
+    /// must check its position and its predecessor.
     pub fn read(keys: &Keys, bytes: &[u8]) -> Result<(BatchHeader, Checksum), Flaw> {
         if bytes.len() < BATCH_HEADER || u64_at(bytes, 16) != BATCH_MAGIC {
             return Err(Flaw::NoBatch);
@@ -208,26 +210,26 @@ impl BatchHeader {
     }
 }
 
-/// A record's head as it lies on disk, and its meta.
+/// A record's header as stored on disk, with its metadata.
 #[derive(Clone, Copy, Debug)]
 pub struct RecordHeader {
-    /// The checksum of this header and its meta.
+    /// The checksum of this header and its metadata.
     pub checksum: Checksum,
     /// The previous checksum in the chain.
     pub previous: Checksum,
     /// The digest of the record's body.
     pub digest: Digest,
-    /// Of the life that wrote it.
+    /// The record's sequence number within the incarnation that wrote it.
     pub ticket: Ticket,
     /// The slot, for kinds that have one.
     pub place: Slot,
-    /// The batch that it came with.
+    /// The number of the record's batch.
     pub batch: u64,
     /// The group that the record belongs to.
     pub group: GroupId,
     /// Length of the body in bytes.
     pub body: u32,
-    /// The sequence of the segment that it lies in.
+    /// The sequence number of the record's segment.
     pub segment: u32,
     /// The record's offset in the segment, in bytes.
     pub position: u32,
@@ -240,9 +242,9 @@ pub struct RecordHeader {
 /// Where a record is written.
 #[derive(Clone, Copy)]
 pub(crate) struct At {
-    /// The segment's sequence.
+    /// The segment's sequence number.
     pub segment: u32,
-    /// Bytes from the segment's start.
+    /// The offset in the segment, in bytes.
     pub position: u32,
     /// The batch's number.
     pub batch: u64,
@@ -282,7 +284,8 @@ fn kind_of(byte: u8) -> Option<RecordKind> {
 }
 
 impl RecordHeader {
-    /// Reads and verifies the head and meta at the start of `bytes`, which may end before the body does.
+    /// Reads and verifies the header and metadata at the start of `bytes`, which may end before the body
+    /// does.
     pub(crate) fn read(keys: &Keys, bytes: &[u8]) -> Result<RecordHeader, Flaw> {
         if bytes.len() < RECORD_HEADER {
             return Err(Flaw::Length);
@@ -312,15 +315,15 @@ impl RecordHeader {
     pub(super) fn location(&self) -> Location {
         Location { segment: self.segment, position: self.position }
     }
-    /// Bytes that the whole record takes.
+    /// The size of the whole record, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.body_at() + self.body as usize
     }
-    /// Where the body begins, from the start of the head.
+    /// The offset of the body from the start of the header.
     pub(crate) fn body_at(&self) -> usize {
         RECORD_HEADER + self.meta.bytes().len()
     }
-    /// The record, if `body` has the digest that the head names.
+    /// Returns the full record, if `body` matches the header's digest.
     pub(crate) fn with_body(&self, body: Bytes) -> Result<Stored, Flaw> {
         let body = if canary::on(Canary::TornTailValid) {
             Body::new(body)
@@ -330,28 +333,28 @@ impl RecordHeader {
         let RecordHeader { ticket, group, kind, place, meta, .. } = *self;
         Ok(Stored { ticket, group, kind, place, meta, body })
     }
-    /// The record with a body of which nothing is known.
+    /// Returns the full record without checking `body`.
     pub(super) fn with_any_body(&self, body: Bytes) -> Stored {
         let RecordHeader { ticket, group, kind, place, meta, .. } = *self;
         Stored { ticket, group, kind, place, meta, body: Body::new(body) }
     }
-    /// Whether the bytes have the digest that the head names; makes no copy.
+    /// Whether `body` matches the header's digest. Makes no copy.
     pub fn fits(&self, body: &[u8]) -> bool {
         if body.is_empty() { self.digest == Body::EMPTY.digest() } else { self.digest == Digest::of(body) }
     }
 }
 
-/// A record in the bytes of its batch.
+/// A record that was parsed from a batch.
 pub struct Found<'a> {
-    /// Where it lies, from the batch's start.
+    /// The record's offset in the batch.
     pub at: usize,
     /// The record's header, with its checksum verified.
     pub header: RecordHeader,
-    /// Not compared with its digest.
+    /// The body, which has not been checked against its digest.
     pub body: &'a [u8],
 }
 
-/// The records of a whole batch, each verified but for its body.
+/// Reads the records of a complete batch, and verifies everything except their bodies.
 pub struct Records<'a> {
     keys: &'a Keys,
     bytes: &'a [u8],
@@ -363,15 +366,17 @@ pub struct Records<'a> {
 }
 
 impl<'a> Records<'a> {
-    /// Those of the batch in `bytes`, whose header has been read. `bytes` holds the header's `length`.
+    /// Starts reading the batch in `bytes`, whose header has already been read. `bytes` must hold
+    /// `header.length` bytes.
     pub fn of(keys: &'a Keys, header: BatchHeader, bytes: &'a [u8]) -> Records<'a> {
         Records { keys, bytes, header, at: BATCH_HEADER, left: header.records, chain: header.previous }
     }
-    /// Where the next record lies, from the batch's start.
+    /// The offset of the next record in the batch.
     pub(crate) fn at(&self) -> usize {
         self.at
     }
-    /// The next record; an error at the end too, if the batch does not end as its header says.
+    /// Returns the next record. After the last one, returns an error if the batch does not end as its header
+    /// says.
     pub fn read(&mut self) -> Option<Result<Found<'a>, Flaw>> {
         if self.left == 0 {
             let whole = self.at == self.header.used as usize && self.chain == self.header.last;

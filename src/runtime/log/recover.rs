@@ -1,19 +1,20 @@
-//! Recovery, which runs at startup before any agent. It reads and validates the log, truncates a torn tail,
-//! makes the rest durable and hands it to the caller.
+//! Recovery of the log, which runs at startup before any agent. It reads and validates the log, truncates a
+//! torn tail, makes the rest durable and hands it to the caller.
 //!
 //! It takes one pass, and only the index grows with the log. The caller receives the records in the order in
 //! which they were written, including those that were later truncated or voided, so replay repeats what the
-//! running replica did. Each segment starts with the newest votes and compaction indexes (floors), so
-//! discarded segments are not needed.
+//! running replica did. Each segment starts with a *preamble* that repeats the newest votes and compaction
+//! records, so discarded segments are not needed.
 //!
 //! A log with an archive takes two passes (see `live`). The caller then receives the newest catalog, followed
 //! by the live records in the order in which they were written.
 //!
 //! # Why the tail is rewritten
+//!
 //! A killed process can leave batches that are readable but never reached stable storage. A replica that
 //! replays them will send messages based on them, so they must survive the next power failure. Recovery
 //! therefore rewrites, in place, every batch that no header records as durable. It then appends an empty
-//! batch of the new generation, which records that they are durable.
+//! batch under the new incarnation number (`generation`), which records that they are durable.
 
 use super::archive::Tail;
 use super::files::{Files, TOKEN};
@@ -34,10 +35,11 @@ use quorate_core::wire::hop::{RecordKind, Stored};
 use std::collections::VecDeque;
 use std::io;
 
-/// Bodies that do not fit their digests, in entries that may yet turn out to be cut or in a snapshot. More of them are damage at once.
+/// How many entries with a damaged body recovery tolerates while they may still turn out to be truncated or
+/// compacted. One more is reported as damage at once.
 const FLAWED_MAX: usize = 1024;
 
-/// The bodies that may be damaged, because the caller fetches them.
+/// Which bodies may be damaged without an error, because the caller fetches them from peers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Repairs {
     None,
@@ -46,8 +48,11 @@ enum Repairs {
 }
 
 impl Log {
-    /// Recovers a shard's log, or begins it. Blocks, for about a second a gigabyte. `emit` is told what is stored, see the module.
-    /// Nothing else may be in flight on the driver. All files are closed again; [`Log::start`] opens them where the log will run.
+    /// Recovers a shard's log, or creates it. Blocks for about a second per gigabyte. `emit` receives the
+    /// stored records, as the module documentation describes.
+    ///
+    /// Nothing else may be in flight on the driver. All files are closed afterwards, and [`Log::start`] opens
+    /// them on the thread that will run the log.
     pub fn recover(
         driver: &mut dyn Driver,
         options: Options,
@@ -55,7 +60,8 @@ impl Log {
     ) -> Result<Log, LogError> {
         Log::recover_after(driver, options, None, emit)
     }
-    /// The same; the log must have been written last by one of the starts in `history`, which learns where each of them ended.
+    /// Like `recover`, but also checks that the log was last written by one of the incarnations in `history`,
+    /// and records there where each of them ended.
     pub fn recover_after(
         driver: &mut dyn Driver,
         options: Options,
@@ -64,9 +70,12 @@ impl Log {
     ) -> Result<Log, LogError> {
         Log::recover_with(driver, options, (history, Repairs::None), &mut |stored, _| emit(stored))
     }
-    /// Like `recover_after`, for a node that repairs itself. The log keeps a mirror, and a damaged body is no error: `emit` is told whether
-    /// each is intact, and [`Log::missing_bodies`] lists the others. After an error, [`restore_headers`](super::restore_headers) may help.
-    /// Until `is_restored` says that this was tried, a damaged body that the mirror should have is an error too.
+    /// Like `recover_after`, for a node that repairs itself. The log keeps a mirror, and a damaged body is
+    /// not an error: `emit` is told whether each body is intact, and [`Log::missing_bodies`] lists the
+    /// damaged ones.
+    ///
+    /// After an error, [`restore_headers`](super::restore_headers) may help. Until `is_restored` says that it
+    /// was tried, a damaged body that the mirror should have is an error too.
     pub fn recover_damaged(
         driver: &mut dyn Driver,
         options: Options,
@@ -95,7 +104,7 @@ impl Log {
         let file_count = files.close();
         let mut log = match recovered? {
             Some(found) => found.into_log(options, keys),
-            None => Log::assemble(options, keys, Index::default(), VecDeque::from([before_all()])),
+            None => Log::assemble(options, keys, Index::default(), VecDeque::from([placeholder_segment()])),
         };
         if log.active().sequence == 0 {
             log.free = (1..=file_count).map(|file| Free { file, filled: false }).collect();
@@ -111,13 +120,14 @@ impl Log {
         Ok(log)
     }
 
-    /// Opens a new life: the preamble, and that everything is durable, are durable before anyone speaks of what was recovered.
+    /// Begins a new incarnation. It writes the preamble and a durability marker, and waits until they are
+    /// durable, so that the node sends nothing based on recovered records before then.
     fn open(&mut self, driver: &mut dyn Driver) -> Result<(), LogError> {
         let directory = self.options.directory.clone();
         self.start(TOKEN.agent, driver).map_err(|error| LogError::Io { file: directory.clone(), error })?;
         driver.sync_directory(&directory).map_err(|error| LogError::Io { file: directory, error })?;
         self.named_count = self.file_count;
-        self.carry = self.preamble();
+        self.pending_preamble = self.preamble();
         self.is_marked = false;
         let mut completions = Vec::new();
         while !self.is_quiet() || self.active().sequence == 0 {
@@ -125,8 +135,9 @@ impl Log {
                 self.segments = std::mem::take(&mut self.spares);
             }
             let is_begun = self.active().sequence != 0;
-            if is_begun && !self.carry.is_empty() {
-                // Not with the seal: the preamble may be longer than a batch, for a new-view is part of it.
+            if is_begun && !self.pending_preamble.is_empty() {
+                // Written separately from the durability marker, because a preamble that includes a new-view
+                // may be longer than a batch.
                 self.append(driver, &mut || None);
             }
             if !is_begun || !self.write_marker(driver) && self.flights.is_empty() {
@@ -148,36 +159,37 @@ impl Log {
     }
 }
 
-/// Stands where the first segment's predecessor would.
-fn before_all() -> Segment {
+/// An empty placeholder for the segment before the first one.
+fn placeholder_segment() -> Segment {
     let (sequence, file, bytes) = (0, 0, FIRST_BATCH);
     Segment::empty(sequence, file, bytes)
 }
 
-/// What the pass over the files has found.
+/// The result of reading the log.
 struct Recovered {
     survey: Survey,
     end: End,
     archive: Tail,
     index: Index,
     segments: VecDeque<Segment>,
-    /// Batches that no statement calls durable: file, position, length.
-    doubtful: Vec<(u16, u32, u32)>,
+    /// The batches that no header records as durable, as (file, position, length).
+    unconfirmed: Vec<(u16, u32, u32)>,
     missing: SortedMap<Location, RecordHeader>,
     refill: Option<Refill>,
 }
 
-/// What the pass over the files gathers.
+/// The state that accumulates while the log is read.
 struct Gathering<'a> {
     index: Index,
     segments: VecDeque<Segment>,
-    doubtful: Vec<(u16, u32, u32)>,
+    unconfirmed: Vec<(u16, u32, u32)>,
     durable_through: u64,
-    /// Each generation with its last batch, rising.
+    /// Each incarnation with the number of its last batch, in ascending order.
     ends: Vec<(u64, u64)>,
-    /// Records whose bodies do not fit. They are damage if they count in the end.
+    /// The records whose bodies do not match their digests. They are damage if they are still live at the
+    /// end.
     flawed: SortedMap<Location, RecordHeader>,
-    /// Any body that peers may have may be flawed, and not only that of an entry.
+    /// Whether any body that peers can supply may be damaged, and not only that of an entry in a segment.
     repairs: bool,
     refill: Option<Refill>,
     expected: &'a Expected,
@@ -205,7 +217,7 @@ impl Visitor for Gathering<'_> {
                 self.ends.pop_if(|(generation, _)| *generation == header.generation);
                 self.ends.push((header.generation, header.number));
                 if self.durable_through < header.number {
-                    self.doubtful.push((segment.file, header.position, header.length));
+                    self.unconfirmed.push((segment.file, header.position, header.length));
                 }
             }
             Step::Record(record, body) => self.record(record, body)?,
@@ -263,7 +275,7 @@ fn read(
     };
     let repairs = repairs != Repairs::None;
     if repairs {
-        super::repair::hear_mirror(keys, &expected.directory, &mut survey);
+        super::repair::merge_mirror(keys, &expected.directory, &mut survey);
     }
     let mark = survey.statements.archive;
     if mark.exists() {
@@ -274,7 +286,7 @@ fn read(
     let mut gathering = Gathering {
         index: Index::default(),
         segments: VecDeque::new(),
-        doubtful: Vec::new(),
+        unconfirmed: Vec::new(),
         durable_through: survey.statements.durable_through,
         ends: Vec::new(),
         flawed: SortedMap::new(),
@@ -288,7 +300,7 @@ fn read(
     gathering.begin_file(mark.file());
     let archive = expected.walk_archive(keys, source, mark, &mut gathering)?;
     let end = expected.walk_with(keys, source, &survey, &mut gathering)?;
-    let Gathering { mut index, mut segments, doubtful, ends, flawed, refill, .. } = gathering;
+    let Gathering { mut index, mut segments, unconfirmed, ends, flawed, refill, .. } = gathering;
     let Some(end) = end else {
         let begun = options.established;
         return if begun { Err(LogError::Wiped { directory: expected.directory.clone() }) } else { Ok(None) };
@@ -303,15 +315,16 @@ fn read(
     }
     check_dense(expected, &survey, &index)?;
     if let Some(history) = history {
-        // Not the end of the log: starts that failed after recovery have appended batches too.
+        // An incarnation's last batch need not be the end of the log: starts that failed after recovery have
+        // appended batches too.
         let last_of = |start| ends.iter().rev().find(|(generation, _)| *generation <= start);
         history.recovered(|start| last_of(start).map_or(end.number, |(_, batch)| end.number.min(*batch)));
     }
     index.all_durable();
     live.iter().for_each(|live| index.restore(live));
-    // A segment behind the end, of which nothing was valid, is a spare.
+    // A segment after the end of the log has no valid batch, and becomes a spare.
     segments.retain(|s| s.sequence <= end.segment);
-    Ok(Some(Recovered { survey, end, archive, index, segments, doubtful, missing: flawed, refill }))
+    Ok(Some(Recovered { survey, end, archive, index, segments, unconfirmed, missing: flawed, refill }))
 }
 
 fn damaged(expected: &Expected, survey: &Survey, at: Location, flaw: Flaw) -> LogError {
@@ -327,7 +340,8 @@ fn check_dense(expected: &Expected, survey: &Survey, index: &Index) -> Result<()
 }
 
 impl Recovered {
-    /// Whether this segment can be the next but `behind` after the current one, as it is.
+    /// Whether the segment `sequence`, which follows the end of the log, can be used unchanged as a spare. It
+    /// and all segments between must exist and have the configured size.
     fn is_spare(&self, sequence: u32, options: &Options) -> bool {
         (self.end.segment + 1..=sequence)
             .all(|s| self.survey.segments.get(&s).is_some_and(|h| h.bytes == options.segment_bytes))
@@ -343,7 +357,7 @@ impl Recovered {
                 free.push(Free { file: header.file, filled: header.bytes == options.segment_bytes });
             }
         }
-        free.extend(self.survey.headless.iter().map(|file| Free { file: *file, filled: false }));
+        free.extend(self.survey.without_header.iter().map(|file| Free { file: *file, filled: false }));
         let mut log = Log::assemble(options, keys, self.index, self.segments);
         log.segments.back_mut().expect("the last batch lies in one").end = self.end.position;
         (log.spares, log.free) = (spares, free);
@@ -358,11 +372,11 @@ impl Recovered {
 }
 
 impl Files<'_> {
-    /// Makes the end durable, and whatever lies behind it unreachable.
+    /// Makes the last batches durable, and whatever follows the end of the log unreachable.
     fn repair(&mut self, expected: &Expected, found: &Recovered, options: &Options) -> Result<(), LogError> {
         let io =
             |file: u16| move |error| LogError::Io { file: segment::path(&expected.directory, file), error };
-        for &(file, position, length) in &found.doubtful {
+        for &(file, position, length) in &found.unconfirmed {
             let bytes = self.read(file, u64::from(position), length as usize).map_err(io(file))?;
             let mut buffer = Buffer::unregistered(length as usize);
             buffer.space()[..bytes.len()].copy_from_slice(bytes);
@@ -370,7 +384,8 @@ impl Files<'_> {
         }
         let zeros = || Buffer::unregistered(ALIGN);
         if found.end.torn.is_some() {
-            // What takes its number may be too long for its place, and go to the next segment.
+            // Erase the torn batch. The batch that reuses its number may not fit here and go to the next
+            // segment, and would then not overwrite it.
             let file = found.survey.segments[&found.end.segment].file;
             self.write(file, found.end.position, zeros(), ALIGN as u32).map_err(io(file))?;
         }
@@ -379,7 +394,8 @@ impl Files<'_> {
             self.write(file, FIRST_BATCH, zeros(), ALIGN as u32).map_err(io(file))?;
             let mut first = zeros();
             if found.is_spare(*sequence, options) {
-                // Its header may have been seen and not be durable; batches in it would be lost with the header.
+                // Rewrite the header, which may be readable but not durable. Batches written to the segment
+                // would be lost with it.
                 header.write(first.space());
             }
             self.write(file, 0, first, ALIGN as u32).map_err(io(file))?;

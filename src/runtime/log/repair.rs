@@ -1,4 +1,5 @@
-//! Repairs a log's files in place: everything but the long bodies of entries from the `mirror`, and those from whoever has them.
+//! Repairs a log's files in place. Everything except the long bodies of entries is restored from the
+//! `mirror`, the log's second copy. The caller obtains the long bodies from peers.
 
 use super::archive::{FILES, Mark, Tail};
 use super::index::Location;
@@ -15,21 +16,21 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-/// Whole files are read in such steps.
+/// The size of each read when a whole file is read.
 pub(super) const STEP_BYTES: usize = 1 << 20;
 
 /// A live record whose header is intact, and whose body is not.
 #[derive(Clone, Debug)]
 pub struct MissingBody {
-    /// The id under which its group logs.
+    /// The group id in the record.
     pub group: GroupId,
     /// The record's slot.
     pub slot: Slot,
     /// The digest of the body.
     pub digest: Digest,
-    /// Its length.
+    /// The length of the body.
     pub len: u32,
-    /// The file that should hold it.
+    /// The file that should hold the body.
     pub file: PathBuf,
     offset: u64,
 }
@@ -47,12 +48,13 @@ impl MissingBody {
         }
     }
 
-    /// For a node that has nobody to ask.
+    /// The error to report if the node has no peer to fetch the body from.
     pub fn error(&self) -> LogError {
         LogError::Damaged { file: self.file.clone(), offset: self.offset, flaw: super::record::Flaw::Body }
     }
 
-    /// Writes the body to its place, where the next start finds it. The group's floor must not have passed it. Blocks.
+    /// Writes the body back into the log, where the next start finds it. The group must not have compacted
+    /// the slot. Blocks.
     pub fn put_back(&self, body: &[u8]) -> io::Result<()> {
         assert_eq!(Digest::of(body), self.digest, "the caller has verified it");
         let file = File::open_or_create(&self.file, 0o666)?;
@@ -60,7 +62,7 @@ impl MissingBody {
     }
 }
 
-/// The files of the mirror, by the numbers of the log's.
+/// The numbers of the log files that have a mirror file.
 fn mirror_files(log: &Path) -> Vec<u16> {
     let number = |path: &PathBuf| match path.file_stem()?.to_str()? {
         "archive-1" => Some(FILES[0]),
@@ -75,8 +77,9 @@ fn read_mirror(log: &Path, file: u16) -> Vec<u8> {
     File::open(&mirror::path(log, file)).and_then(content).unwrap_or_default()
 }
 
-/// The mirror has only durable batches, so none of those is taken for a torn write.
-pub(super) fn hear_mirror(keys: &Keys, log: &Path, survey: &mut Survey) {
+/// Raises the survey's `durable_through` to the newest batch in the mirror. The mirror has only durable
+/// batches, so none of them may be mistaken for a torn write.
+pub(super) fn merge_mirror(keys: &Keys, log: &Path, survey: &mut Survey) {
     let older =
         Vec::from_iter(survey.segments.range(..survey.newest.unwrap_or(0)).map(|(_, header)| header.file));
     for file in mirror_files(log).into_iter().filter(|file| !FILES.contains(file) && !older.contains(file)) {
@@ -85,7 +88,8 @@ pub(super) fn hear_mirror(keys: &Keys, log: &Path, survey: &mut Survey) {
     }
 }
 
-/// Whether batches that the mirror lacks may be gone: the log was busy when it stopped, and its end is destroyed. Blocks.
+/// Whether batches that the mirror lacks may have been lost: the log was busy when it stopped, and its end is
+/// destroyed. Blocks.
 pub fn has_unknown_end(options: &Options) -> bool {
     let (keys, log) = (Keys::derive(&options.identity, options.shard), &options.directory);
     let newest_in = |file: u16| {
@@ -109,7 +113,7 @@ pub fn has_unknown_end(options: &Options) -> bool {
         || !has_batch(last.position) && !has_batch(last.position + last.length)
 }
 
-/// Where a log has written a body. Its file may have been used again since.
+/// The location at which the log once wrote a body. The file may have been reused since.
 #[derive(Clone, Debug)]
 pub struct BodyPlace {
     file: PathBuf,
@@ -118,7 +122,8 @@ pub struct BodyPlace {
 }
 
 impl BodyPlace {
-    /// Finds the long bodies of a group that have these digests, in any era and whether or not the log still needs them. Blocks.
+    /// Finds a group's long bodies that have these digests, whether or not the log still needs them. It
+    /// searches all of the group's eras (the periods between protocol switches). Blocks.
     pub fn find(
         (log, keys): (&Path, &Keys),
         group: GroupId,
@@ -146,7 +151,8 @@ impl BodyPlace {
     }
 }
 
-/// What the newest batches in the mirror state.
+/// The oldest needed segment, the file count and the archive's end, according to the newest batches in the
+/// mirror.
 #[derive(Default)]
 struct Stated {
     oldest: u32,
@@ -154,7 +160,7 @@ struct Stated {
     archive: Mark,
 }
 
-/// Puts back what the mirror has and the log lacks. Returns the files that it has changed. Blocks.
+/// Restores everything that the mirror has and the log lacks. Returns the files that it changed. Blocks.
 pub fn restore_headers(options: &Options) -> Result<Vec<PathBuf>, LogError> {
     let (keys, log) = (Keys::derive(&options.identity, options.shard), &options.directory);
     let (files, mut stated, mut changed) = (mirror_files(log), Stated::default(), Vec::new());
@@ -178,14 +184,15 @@ pub fn restore_headers(options: &Options) -> Result<Vec<PathBuf>, LogError> {
             true => at.is_in_epoch(stated.archive.epoch()) && at.offset() < stated.archive.bytes(),
             false => stated.oldest <= at.segment,
         };
-        // A batch of the archive that was abandoned comes before the one that has its place.
+        // An abandoned batch of the archive precedes its replacement at the same location, so the replacement
+        // wins.
         let needed = mirror::batches(&keys, &bytes).filter(|batch| is_needed(batch.location()));
         let batches = SortedMap::from_iter(needed.map(|batch| (batch.location(), batch)));
         let was_there = fs::exists(&path);
         let restored = restore_file(options, (file, &path), &batches, stated.archive).map_err(io(&path))?;
         changed.extend((restored || !was_there).then_some(path));
     }
-    // A start also reads parts that nothing needs.
+    // Startup also reads parts of the files that are no longer needed, so those must be readable too.
     for path in fs::list(log).unwrap_or_default() {
         if replace_bad_sectors(&path).map_err(io(&path))? && !changed.contains(&path) {
             changed.push(path);
@@ -197,14 +204,15 @@ pub fn restore_headers(options: &Options) -> Result<Vec<PathBuf>, LogError> {
     Ok(changed)
 }
 
-/// A block that cannot be read counts as zeros. Writing it makes the disk replace its sector.
+/// Reads `len` bytes, and returns them with whether all were readable. An unreadable block is returned as
+/// zeros. Writing it back makes the disk replace its sector.
 pub(super) fn read(file: &File, offset: u64, len: usize) -> (Vec<u8>, bool) {
     let mut bytes = vec![0; len];
     let is_whole = file.read_exact_at(&mut bytes, offset).is_ok();
     if !is_whole {
         for (block, at) in bytes.chunks_mut(ALIGN).zip((offset..).step_by(ALIGN)) {
             block.fill(0);
-            // At the end of the file it keeps what it has got.
+            // A partial read at the end of the file keeps the bytes that it got.
             let _ = file.read_exact_at(block, at);
         }
     }
@@ -237,7 +245,7 @@ fn restore_file(
         |it: &SegmentHeader| (it.identity, it.shard, it.file) == (options.identity, options.shard, number);
     let (mut size, mut is_changed) = (end.max(options.segment_bytes.into()), false);
     match SegmentHeader::read(&block) {
-        // The file has been used again since.
+        // The file has since been reused for a later segment.
         Found::Header(header) if is_own(&header) && sequence < header.sequence => return Ok(false),
         Found::Header(header) if is_own(&header) && sequence == header.sequence => size = header.bytes.into(),
         _ if newest.is_archived() => {

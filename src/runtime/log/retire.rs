@@ -1,12 +1,14 @@
-//! Decides when the oldest segment leaves the log, and what each new segment repeats for that purpose.
+//! Decides when the oldest segment leaves the log, and which records each new segment repeats to make that
+//! possible.
 //!
-//! A segment is dead once each group's durable compaction index (floor) is at or above all of its slots in the
-//! segment, and it holds no group's newest vote or floor. Every segment begins with a *preamble* that repeats
-//! those of group 1, and of all groups while they are few. A segment that does not die in time is rewritten
-//! (`rewrite`).
+//! A segment is *dead* once each group's durable compaction point is at or above all of the group's slots in
+//! the segment, and the segment holds no group's newest vote or compaction record. Every segment begins with
+//! a *preamble* that repeats those two records for group 1, and for all groups while they are few. If a
+//! segment does not die in time, its live records are copied to the archive (`rewrite`).
 //!
-//! A retired segment is overwritten only after a durable batch has recorded this, because recovery trusts the
-//! newest `oldest` that it finds and requires every segment from there on.
+//! A retired segment is overwritten only after a durable batch has recorded its retirement, because recovery
+//! trusts the newest `oldest` field that it finds in a batch header, and requires every segment from there
+//! on.
 
 use super::record::{self, BATCH_HEADER};
 use super::segment::Segment;
@@ -25,7 +27,8 @@ const CHECKS_MAX: usize = 1024;
 /// The progress in retiring the oldest segment.
 #[derive(Default)]
 pub(super) struct Retiring {
-    /// The newest batch when the segment was found dead. The records that made it so are durable with that batch.
+    /// The newest batch at the time the segment was found dead. Once that batch is durable, so are the
+    /// records that made the segment dead.
     dead_after: Option<u64>,
     /// The check stopped at `CHECKS_MAX` and continues in the next turn.
     pub is_unfinished: bool,
@@ -35,7 +38,7 @@ impl Log {
     /// The records that begin a segment, or an incarnation.
     pub(super) fn preamble(&self) -> VecDeque<Stored> {
         let (bytes, segment) = (self.index.usage().state_bytes as usize, self.options.segment_bytes as usize);
-        // Padding at most doubles it, and the longest record must still fit behind it.
+        // Padding at most doubles the preamble, and the longest record must still fit after it.
         let padded = 2 * (BATCH_HEADER + bytes).next_multiple_of(ALIGN);
         let fits = ALIGN + padded + record::batch_bytes(self.options.body_max) <= segment;
         if fits && bytes <= PREAMBLE_BYTES_MAX.min(segment / 8) && self.index.len() <= PREAMBLE_GROUPS_MAX {
@@ -56,7 +59,7 @@ impl Log {
             self.index.forget_segment(segment.sequence);
             self.retired.push_back(segment);
             self.retiring.dead_after = None;
-            // A batch has to say so before the file can be used again.
+            // A batch must record the retirement before the file can be reused.
             self.is_marked = false;
         }
         let stated = self.oldest_stated;
@@ -69,7 +72,8 @@ impl Log {
         }
     }
 
-    /// Whether the oldest segment can go now. If it was rewritten, this commits the archive in the same step.
+    /// Whether the oldest segment can be retired now. If it was rewritten, this commits the archive in the
+    /// same step.
     fn release_oldest(&mut self) -> bool {
         let through = self.durable_through;
         let opened = |s: &Segment| s.opened_by != 0 && s.opened_by <= through;
@@ -82,16 +86,17 @@ impl Log {
         if !self.oldest_is_dead() {
             return false;
         }
-        // Pins and drops change when their record is appended, not when it is durable. Group 1 has neither.
+        // The index forgets a replaced vote or a dropped group when the new record is appended, before it is
+        // durable, so wait for that record. A log with only group 1 has no such case.
         let after =
             if self.index.is_shared() { *self.retiring.dead_after.get_or_insert(self.number) } else { 0 };
         after <= through && has_preamble(self)
     }
 
-    /// Whether nothing in the oldest segment is needed. It is not the one being written.
+    /// Whether nothing in the oldest segment is needed. The oldest must not be the active segment.
     pub(super) fn oldest_is_dead(&mut self) -> bool {
         let oldest = &mut self.segments[0];
-        // Floors only rise, so a group that has passed the segment is not checked again.
+        // Compaction points only increase, so a group that has passed the segment is not checked again.
         for _ in 0..CHECKS_MAX {
             let Some(highest) = oldest.highest.first_entry() else {
                 return !self.index.is_pinned(oldest.sequence, self.archive.committed.mark().exists());

@@ -2,14 +2,15 @@
 //! does not pin the log. The same [`Job`] compacts the archive, by copying it to its other file.
 //!
 //! A job has one operation in flight and handles one read's worth of records per turn. Appends never wait for
-//! it. It decides by the index, which includes records that are not durable yet, so its result is committed
-//! only when everything appended until its end is durable.
+//! it. It selects records by the index, which includes records that are not durable yet. Its result is
+//! therefore committed only when everything that was appended before it finished is durable.
 //!
-//! A `Drop`, a `Reset` or an entry that replaces others may void archived records. It is therefore copied to the archive even when it is
-//! dead itself. Otherwise recovery would bring those records back.
+//! A `Drop`, a `Reset` or an entry that replaces others may void archived records. It is therefore copied to
+//! the archive even when it is dead itself. Otherwise recovery would bring those records back.
 //!
-//! When the archive is longer than twice its live bytes plus a quarter of a segment, its live records are copied to the other archive file,
-//! under the next *epoch*. Segments are not rewritten meanwhile.
+//! When the archive is longer than twice its live bytes plus a quarter of a segment, its live records are
+//! copied to the other archive file, under the archive's next *epoch* number. Segments are not rewritten
+//! meanwhile.
 
 use super::archive::{self, FILES, Tail, side};
 use super::compact::{FULL_PAUSE, lacking};
@@ -50,11 +51,11 @@ fn archive_budget(live_bytes: u64, segment_bytes: u32) -> u64 {
 /// The archive of a running log.
 #[derive(Default)]
 pub(super) struct Archive {
-    /// The end that new batches of the log state.
+    /// The end of the archive that the log's new batch headers record.
     pub committed: Tail,
-    /// The epoch that the newest durable batch states. The other file may be overwritten.
+    /// The epoch that the newest durable batch records. The file of the other epoch may be overwritten.
     pub epoch_stated: u32,
-    /// By `archive::side`, once opened.
+    /// The two files, once opened, indexed by `archive::side`.
     pub files: [Option<FileId>; 2],
     job: Option<Job>,
 }
@@ -87,9 +88,9 @@ struct Job {
     chain: Option<Checksum>,
     /// The size of the next read. It grows when a batch is longer.
     read_bytes: u64,
-    /// The epoch that it writes.
+    /// The epoch that the job writes.
     epoch: u32,
-    /// The end of what it has written. Until a new epoch has its header, this is the committed end.
+    /// The end of the job's output so far. Until a new epoch has its header, this is the committed end.
     written: Tail,
     /// The end after the write in flight.
     writing: Option<Tail>,
@@ -116,7 +117,7 @@ impl Input {
 }
 
 impl Archive {
-    /// The open file and the written length of the epoch that holds `at`.
+    /// The file number, open file and written length of the epoch that holds `at`.
     pub(super) fn holding(&self, at: Location) -> (u16, FileId, u64) {
         let written = self.job.as_ref().map(|job| job.written).filter(|tail| at.is_in_epoch(tail.epoch));
         let tail = written.unwrap_or(self.committed);
@@ -153,8 +154,8 @@ impl Log {
 
     /// Starts a job if the archive or the segments exceed their budget.
     pub(super) fn plan_rewrite(&mut self, oldest_is_pinned: bool) {
-        let (must_compact, is_wiped) = self.archive_orders();
-        // A body that is missing cannot be copied, and is put back at its present place.
+        let (must_compact, is_wiped) = self.erasure_needs();
+        // A missing body cannot be copied, and will be restored at its current location.
         self.missing.retain(|_, header| self.index.is_live(header));
         if self.is_rewriting() || is_wiped || !self.missing.is_empty() {
             return;
@@ -178,7 +179,8 @@ impl Log {
     /// By how many bytes the segments exceed their budget.
     fn excess(&self) -> u64 {
         let (live, segment) = (self.index.usage().in_segments, u64::from(self.options.segment_bytes));
-        // On a short disk the log cannot grow into its slack, and a large copy would take the space that checkpoints need.
+        // When disk space is low, the log cannot grow into its slack, and a large copy would take the space
+        // that snapshots need.
         let budget = match self.space_max.get() {
             u64::MAX => segments_budget(live, self.options.segment_bytes),
             _ if live <= segment / 4 => 2 * segment,
@@ -210,7 +212,7 @@ impl Log {
         });
     }
 
-    /// When `rewrite` has something to do again.
+    /// When `rewrite` next has work to do.
     pub(super) fn rewrite_at(&self) -> Option<Instant> {
         let job = self.archive.job.as_ref()?;
         (!job.in_flight && !matches!(job.stage, Stage::Commit(_))).then_some(job.not_before)
@@ -220,7 +222,7 @@ impl Log {
         if self.failed.is_some() || self.rewrite_at().is_none_or(|at| driver.now() < at) {
             return false;
         }
-        // A segment can die during the job. On a full disk that is the only way to get it back.
+        // A segment can die during the job. On a full disk that is the only way to reclaim it.
         let is_needless = self.archive.is_reading_segment() && self.oldest_is_dead();
         let mut job = self.archive.job.take().expect("a step is due");
         let is_read = job.offset == job.end;
@@ -293,7 +295,7 @@ impl Log {
         }
     }
 
-    /// Takes the completion of the job's operation.
+    /// Handles the completion of the job's operation.
     pub(super) fn rewritten(&mut self, outcome: Outcome, driver: &mut dyn Driver) {
         let mut job = self.archive.job.take().expect("an operation belongs to a job");
         job.in_flight = false;
@@ -350,7 +352,8 @@ impl Log {
         (job.stage, job.output_bytes) = (Stage::Copy, 0);
     }
 
-    /// Takes the records to keep from the whole batches in `bytes`. An error has the offset of the damage.
+    /// Collects the records to keep from the complete batches in `bytes`. An error has the offset of the
+    /// damage.
     fn gather(&mut self, job: &mut Job, mut bytes: &[u8]) -> Result<(), (u64, Flaw)> {
         if (bytes.len() as u64) < job.read_bytes.min(job.end - job.offset) {
             return Err((job.offset + bytes.len() as u64, Flaw::Length));
@@ -377,7 +380,7 @@ impl Log {
         }
         Ok(())
     }
-    /// The record as the archive must hold it, if it must.
+    /// The form in which the record goes into the archive, or `None` if it is not needed there.
     fn keep(&self, Found { header, body, .. }: &Found<'_>) -> Result<Option<Stored>, Flaw> {
         let is_in_preamble = header.group == GROUP_ONE && index::is_state(header.kind);
         let is_live = !is_in_preamble && self.index.is_live(header);
@@ -385,7 +388,8 @@ impl Log {
             return Ok(None);
         }
         if !is_live && header.kind == RecordKind::Entry {
-            // It only has to truncate what the archive holds. It is never replayed.
+            // A dead entry only has to truncate older entries in the archive. It is never replayed, so it
+            // needs no body.
             return Ok(Some(header.with_any_body(Bytes::new())));
         }
         header.with_body(Bytes::copy_from_slice(body)).map(Some)

@@ -1,11 +1,11 @@
-//! Reads a whole log and classifies its contents as valid, torn tail or damage. Recovery and `quorate
-//! inspect` use it.
+//! Reads a whole log and classifies its contents as valid, torn tail or damage. Recovery and
+//! `quorate inspect` use it.
 //!
-//! 1. *Survey*: read every file's header, then the batch headers in the newest segment and in the files after
-//!    it. They state up to which batch the log was durable, and the oldest segment needed (see the
-//!    documentation of `log`).
-//! 2. *Walk*: follow the checksum chain from the oldest needed segment until a batch fails verification.
-//! 3. *Verdict*: that batch is damage if a header records it as durable; otherwise it is the end of the log.
+//! - *Survey*: first, read every file's header, then the batch headers in the newest segment and in the files
+//!   after it. They state up to which batch the log was durable, and the oldest segment needed (see the
+//!   documentation of `log`).
+//! - *Walk*: then follow the checksum chain from the oldest needed segment until a batch fails verification.
+//! - *Verdict*: that batch is damage if a header records it as durable. Otherwise it is the end of the log.
 
 use super::archive::Mark;
 use super::record::{BatchHeader, Checksum, Flaw, Keys, RecordHeader, Records};
@@ -17,17 +17,17 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 
-/// Where the files' bytes come from. Files are numbered from 1.
+/// Read access to the log's files, which are numbered from 1.
 pub trait Source {
-    /// The numbers of the files that are there.
+    /// The numbers of the existing files.
     fn files(&self) -> Vec<u16>;
-    /// Bytes of a file from `offset` on: `len` of them, or fewer at its end.
+    /// Reads `len` bytes of a file from `offset`, or fewer at the end of the file.
     fn read(&mut self, file: u16, offset: u64, len: usize) -> io::Result<&[u8]>;
-    /// How large a file is.
+    /// The size of a file, in bytes.
     fn size(&self, file: u16) -> u64;
 }
 
-/// Whose log is expected where.
+/// The directory of a log and its expected owner.
 pub struct Expected {
     /// The segments' directory.
     pub directory: PathBuf,
@@ -37,21 +37,21 @@ pub struct Expected {
     pub shard: u16,
 }
 
-/// What batch headers state.
+/// The facts that batch headers record about the log, each as the maximum over the headers read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Statements {
-    /// The newest batch that one calls durable.
+    /// The newest batch that a header records as durable.
     pub durable_through: u64,
     /// The oldest segment that is needed.
     pub oldest: u32,
-    /// So many files there were.
+    /// The number of segment files that existed.
     pub files: u16,
     /// The end of the archive.
     pub archive: Mark,
 }
 
 impl Statements {
-    fn hear(&mut self, header: &BatchHeader, bytes: &[u8]) {
+    fn merge(&mut self, header: &BatchHeader, bytes: &[u8]) {
         self.archive = self.archive.max(Mark::read(bytes));
         self.durable_through = self.durable_through.max(header.durable_through);
         self.oldest = self.oldest.max(header.oldest);
@@ -59,32 +59,32 @@ impl Statements {
     }
 }
 
-/// The files and what they state.
+/// The result of the survey: the segment files, and the facts in their batch headers.
 pub struct Survey {
-    /// Segments by sequence.
+    /// The segment headers, by sequence number.
     pub segments: BTreeMap<u32, SegmentHeader>,
-    /// Files without a header that verifies.
-    pub headless: Vec<u16>,
+    /// The files without a valid header.
+    pub without_header: Vec<u16>,
     /// What the batch headers state about durability and the oldest needed segment.
     pub statements: Statements,
-    /// The newest segment whose first batch has a header that verifies.
+    /// The newest segment whose first batch has a valid header.
     pub newest: Option<u32>,
 }
 
-/// One thing that the walk comes by.
+/// An item that the walk visits.
 pub enum Step<'a> {
-    /// The segment begins.
+    /// The start of a segment.
     Segment(&'a SegmentHeader),
-    /// A batch that verifies, wholly when its durability is in doubt, else but for the bodies of its records.
+    /// A valid batch. Its bodies have been verified too if no header records it as durable.
     Batch(&'a BatchHeader),
-    /// A record of that batch, and its body, which has not been compared with its digest.
+    /// A record of the preceding batch, and its body, which has not been checked against its digest.
     Record(&'a RecordHeader, &'a [u8]),
 }
 
-/// What a walk tells.
+/// Receives the items of a walk.
 pub(super) trait Visitor {
     fn step(&mut self, step: Step<'_>) -> Result<(), Flaw>;
-    /// Follows the last record of a batch.
+    /// Called after the last record of a batch.
     fn end_batch(&mut self, _: &BatchHeader, _bytes: &[u8]) {}
 }
 
@@ -105,9 +105,9 @@ pub struct End {
     pub number: u64,
     /// The checksum of the last valid batch's header.
     pub chain: Checksum,
-    /// The generation of the last valid batch.
+    /// The incarnation that wrote the last valid batch.
     pub generation: u64,
-    /// What is wrong with what follows, if anything follows.
+    /// What is wrong with the torn batch after the end, if there is one.
     pub torn: Option<Flaw>,
 }
 
@@ -119,11 +119,11 @@ impl Expected {
     pub(super) fn io(&self, file: u16, error: io::Error) -> LogError {
         LogError::Io { file: segment::path(&self.directory, file), error }
     }
-    /// Reads all headers and statements.
+    /// Reads all segment headers, and the facts in the newest batch headers.
     pub fn survey(&self, keys: &Keys, source: &mut dyn Source) -> Result<Survey, LogError> {
         let mut survey = Survey {
             segments: BTreeMap::new(),
-            headless: Vec::new(),
+            without_header: Vec::new(),
             statements: Statements::default(),
             newest: None,
         };
@@ -132,9 +132,9 @@ impl Expected {
         }
         let newest = survey.newest.unwrap_or(0);
         let behind =
-            survey.segments.range(newest..).map(|(_, h)| h.file).chain(survey.headless.iter().copied());
+            survey.segments.range(newest..).map(|(_, h)| h.file).chain(survey.without_header.iter().copied());
         for file in behind.collect::<Vec<_>>() {
-            self.hear_file(keys, source, file, &mut survey.statements)?;
+            self.merge_file(keys, source, file, &mut survey.statements)?;
         }
         Ok(survey)
     }
@@ -155,24 +155,25 @@ impl Expected {
             Found::Header(h) if h.identity != self.identity || h.shard != self.shard => {
                 return Err(self.foreign(path(), &h));
             }
-            // A file that is shorter than its header says, or a copy of another, is not what it says.
+            // Ignore the header of a file that is shorter than the header says, or that is a copy of another
+            // file.
             Found::Header(h) if u64::from(h.bytes) <= size && h.file == file => h,
             Found::Header(_) | Found::Nothing => {
-                survey.headless.push(file);
+                survey.without_header.push(file);
                 return Ok(());
             }
         };
         survey.segments.insert(header.sequence, header);
         if let Ok((batch, _)) = BatchHeader::read(keys, bytes.get(ALIGN..).unwrap_or(&[])) {
-            survey.statements.hear(&batch, &bytes[ALIGN..]);
+            survey.statements.merge(&batch, &bytes[ALIGN..]);
             if batch.segment == header.sequence && batch.position == FIRST_BATCH {
                 survey.newest = survey.newest.max(Some(header.sequence));
             }
         }
         Ok(())
     }
-    /// Hears every batch header in a file, whether or not it can be reached along the chain.
-    fn hear_file(
+    /// Merges every batch header of a file into `statements`, whether or not the chain reaches it.
+    fn merge_file(
         &self,
         keys: &Keys,
         source: &mut dyn Source,
@@ -188,7 +189,7 @@ impl Expected {
             }
             for block in bytes.chunks(ALIGN) {
                 if let Ok((header, _)) = BatchHeader::read(keys, block) {
-                    statements.hear(&header, block);
+                    statements.merge(&header, block);
                 }
             }
             offset += bytes.len() as u64;
@@ -196,8 +197,8 @@ impl Expected {
         Ok(())
     }
 
-    /// Walks along the chain from the oldest needed segment. `None` when no batch was ever called durable and none is there: the log
-    /// has not begun.
+    /// Follows the checksum chain from the oldest needed segment. Returns `None` for a new log, which has no
+    /// batch and no record of a durable one.
     pub fn walk(
         &self,
         keys: &Keys,
@@ -247,7 +248,7 @@ struct Walker<'a> {
 }
 
 impl Walker<'_> {
-    /// Walks through one segment. False when the log ends in it.
+    /// Walks through one segment. Returns false if the log ends in it.
     fn segment(&mut self, sequence: u32) -> Result<bool, LogError> {
         let header = self.survey.segments[&sequence];
         let visited = self.visit.step(Step::Segment(&header));
@@ -261,7 +262,7 @@ impl Walker<'_> {
         }
     }
 
-    /// Judges the batch at `position`; its length if it is valid.
+    /// Verifies and visits the batch at `position`. Returns its length if it is valid.
     fn batch(&mut self, segment: &SegmentHeader, position: u32) -> Result<Result<u32, Flaw>, LogError> {
         let file = segment.file;
         let header = match self.header(segment, position)? {
@@ -274,14 +275,15 @@ impl Walker<'_> {
         if bytes.len() < length {
             return Ok(Err(Flaw::Length));
         }
-        // A torn batch is cut as a whole, so one whose durability is in doubt is verified before any of it is told.
+        // A torn batch is truncated as a whole, so a batch that may not be durable is fully verified before
+        // the visitor sees any of it.
         if self.survey.statements.durable_through < header.0.number
             && !canary::on(Canary::TornTailValid)
             && let Err(flaw) = verify(self.keys, &header.0, bytes)
         {
             return Ok(Err(flaw));
         }
-        if let Err((at, flaw)) = tell(self.keys, &header.0, bytes, self.visit) {
+        if let Err((at, flaw)) = visit_batch(self.keys, &header.0, bytes, self.visit) {
             return Err(self.damaged(file, u64::from(position) + at as u64, flaw));
         }
         let BatchHeader { number, generation, .. } = header.0;
@@ -289,7 +291,7 @@ impl Walker<'_> {
         self.end = Some(End { segment, position, number, chain: header.1, generation, torn: None });
         Ok(Ok(header.0.length))
     }
-    /// The header at `position`, if it is that of the batch that comes next.
+    /// The header at `position`, if it belongs to the next batch of the chain.
     fn header(
         &mut self,
         segment: &SegmentHeader,
@@ -319,7 +321,8 @@ impl Walker<'_> {
         })
     }
 
-    /// What it means that no valid batch is at `position`: the next segment goes on, the log ends, or it is damaged.
+    /// Decides why there is no valid batch at `position`. Returns true if the log continues in the next
+    /// segment, false if it ends here, and an error if it is damaged.
     fn verdict(&mut self, segment: &SegmentHeader, position: u32, flaw: Flaw) -> Result<bool, LogError> {
         let next = self.survey.segments.get(&(segment.sequence + 1)).copied();
         if let (Some(next), Some(_)) = (next, self.end)
@@ -340,14 +343,14 @@ impl Walker<'_> {
             return Err(self.damaged(file, u64::from(offset), flaw));
         }
         if let Some(end) = &mut self.end {
-            // An end at a segment's end: the next batch goes on where this one ends.
+            // New batches will be written at `position`, even if that is the end of the segment.
             (end.segment, end.position) = (segment.sequence, position);
             end.torn = (flaw != Flaw::NoBatch).then_some(flaw);
         }
         Ok(false)
     }
-    /// Whether the batch that is damaged was the first of the next segment rather than one at `position`: nothing of this segment lies
-    /// there or behind, and the next one does not begin with a later batch.
+    /// Whether the damaged batch was the first of the next segment, and not one at `position`. That is so if
+    /// this segment has no batch from `position` on, and the next segment does not begin with a later batch.
     fn is_in_next(
         &mut self,
         segment: &SegmentHeader,
@@ -362,7 +365,7 @@ impl Walker<'_> {
         }
         Ok(self.number_at(next, FIRST_BATCH)?.is_none_or(|number| number <= expected))
     }
-    /// The number of the batch whose header lies here, if one does.
+    /// The number of the batch whose header is at `position`, if there is one.
     fn number_at(&mut self, segment: &SegmentHeader, position: u32) -> Result<Option<u64>, LogError> {
         let read = self.source.read(segment.file, u64::from(position), ALIGN);
         let bytes = read.map_err(|e| self.expected.io(segment.file, e))?;
@@ -375,7 +378,7 @@ impl Walker<'_> {
     }
 }
 
-/// Whether all of a batch is what its header says, bodies included.
+/// Verifies a whole batch, including its bodies.
 fn verify(keys: &Keys, header: &BatchHeader, bytes: &[u8]) -> Result<(), Flaw> {
     let mut records = Records::of(keys, *header, bytes);
     while let Some(record) = records.read() {
@@ -387,8 +390,8 @@ fn verify(keys: &Keys, header: &BatchHeader, bytes: &[u8]) -> Result<(), Flaw> {
     Ok(())
 }
 
-/// Tells of a batch and its records while it verifies them; with an error, where in the batch it is.
-pub(super) fn tell(
+/// Verifies a batch and passes it and its records to the visitor. An error includes its offset in the batch.
+pub(super) fn visit_batch(
     keys: &Keys,
     header: &BatchHeader,
     bytes: &[u8],

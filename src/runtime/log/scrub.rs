@@ -17,32 +17,33 @@ const STEP_BYTES: u64 = 256 << 10;
 /// About 8 MiB a second.
 const STEP_PAUSE: Duration = Duration::from_millis(32);
 
-/// How another thread asks a log to verify itself, and hears of damage.
+/// Lets another thread ask a log to verify itself (a *scrub*) or to close, and learn of damage.
 #[derive(Default)]
 pub struct Health {
-    /// A pass begins whenever this has risen.
+    /// A scrub begins whenever this counter has increased.
     pub scrubs_asked: SharedCounter,
-    /// The bytes that passes have verified.
+    /// The total bytes that scrubs have verified.
     pub scrubbed_bytes: SharedCounter,
-    /// The damage for which the log has stopped. A start repairs it.
+    /// The damage that stopped the log. The next start repairs it.
     pub damage: Mutex<Option<String>>,
-    /// A pass has found damage. The log goes on until `may_stop`, so that snapshots can make the damaged entries needless.
+    /// Set when a scrub has found damage. The log continues until `may_stop` is set, so that snapshots can
+    /// make the damaged entries unnecessary.
     pub is_damaged: SharedCounter,
     /// See `is_damaged`.
     pub may_stop: SharedCounter,
-    /// The node stops in order. The log then takes no more records, and completes its mirror.
+    /// Set when the node shuts down cleanly. The log then accepts no more records, and completes its mirror.
     pub is_closing: SharedCounter,
-    /// It has done so.
+    /// Set when the log has finished closing.
     pub is_closed: SharedCounter,
 }
 
 #[derive(Default)]
 pub(super) struct Scrub {
     begun: u64,
-    /// The next read, while a pass runs. Each file begins with its header.
+    /// The location of the next read, while a scrub runs. In each file it starts at the header.
     next: Option<Location>,
     chain: Option<Checksum>,
-    /// A read is at least this long.
+    /// The length of the last batch seen, which is the minimum for the next read.
     batch_bytes: u64,
     /// The length of the read in flight.
     reading: Option<u64>,
@@ -50,7 +51,8 @@ pub(super) struct Scrub {
     found: Option<Fatal>,
 }
 
-/// An open file can still be read after it was removed.
+/// Whether the file still exists. Reading does not show that, because an open file stays readable after it is
+/// removed.
 fn is_present(path: &Path, driver: &mut dyn Driver) -> bool {
     match driver.open(path, OpenOptions { create: false, write: false, direct: false }) {
         Ok(file) => driver.close_file(file),
@@ -65,7 +67,7 @@ impl Log {
         self.scrub.next.filter(|_| self.scrub.reading.is_none()).map(|_| self.scrub.not_before)
     }
 
-    /// Does the next step of a pass if it is due, and returns whether it was.
+    /// Does the next step of a scrub if it is due, and returns whether it was.
     #[inline]
     pub(super) fn scrub(&mut self, driver: &mut dyn Driver) -> bool {
         if let Some(fatal) = self.scrub.found.take_if(|_| self.health.may_stop.get() != 0) {
@@ -129,7 +131,7 @@ impl Log {
         driver.submit(Op::Read { file, offset: at.offset(), len: len as usize, buffer }, self.token(SCRUB));
     }
 
-    /// Takes the completion of a read.
+    /// Handles the completion of a read.
     pub(super) fn scrubbed(&mut self, outcome: Outcome, driver: &mut dyn Driver) {
         let (len, at) = self.scrub.reading.take().zip(self.scrub.next).expect("a read was in flight");
         self.scrub.not_before = driver.now().after(STEP_PAUSE * len.div_ceil(STEP_BYTES) as u32);
@@ -157,7 +159,7 @@ impl Log {
         }
     }
 
-    /// Checks the whole batches in `bytes`, and moves on past them.
+    /// Verifies the complete batches in `bytes`, and advances past them.
     fn verify(&mut self, mut at: Location, end: u64, mut bytes: &[u8]) -> Result<(), Flaw> {
         let epoch = self.archive.committed.epoch;
         while !bytes.is_empty() {

@@ -17,7 +17,7 @@ const HEADER: usize = 128;
 /// Where the first batch begins.
 pub(crate) const FIRST_BATCH: u32 = ALIGN as u32;
 
-/// Of how many file numbers in a row none must exist before there are taken to be no more.
+/// The search for segment files stops after this many consecutive numbers without a file.
 pub(crate) const MISSING_MAX: u16 = 32;
 
 /// The file with this number. The two highest numbers name the files of the archive.
@@ -33,30 +33,30 @@ pub fn path(directory: &Path, file: u16) -> PathBuf {
 pub(crate) struct SegmentHeader {
     /// The cluster and node that own the segment.
     pub identity: Identity,
-    /// Which of the node's shards.
+    /// The shard that owns the segment.
     pub shard: u16,
     /// The file's number.
     pub file: u16,
-    /// The segment's place in the log: rises by one with each use of any file.
+    /// The segment's sequence number in the log. It increases by one with each use of any file.
     pub sequence: u32,
     /// The segment's size, in bytes.
     pub bytes: u32,
-    /// The life of the node that wrote it.
+    /// The incarnation of the node that wrote the header.
     pub generation: u64,
 }
 
-/// What a segment's first block turned out to be.
+/// The result of parsing a segment's first block.
 pub(crate) enum Found {
     /// A valid header.
     Header(SegmentHeader),
-    /// The header of another version of this program.
+    /// A header with another format version.
     Version(u32),
     /// No valid header.
     Nothing,
 }
 
 impl SegmentHeader {
-    /// Writes it to the start of `out`, a block.
+    /// Encodes the header as a whole block at the start of `out`.
     pub fn write(&self, out: &mut [u8]) {
         out[..ALIGN].fill(0);
         out[16..24].copy_from_slice(&MAGIC.to_le_bytes());
@@ -91,7 +91,8 @@ impl SegmentHeader {
     }
 }
 
-/// Not keyed with the identity: a foreign header must be told from a damaged one.
+/// The checksum is not keyed with the identity, so that another node's header can be distinguished from a
+/// damaged one.
 fn checksum(bytes: &[u8]) -> [u8; 16] {
     let key = blake3::derive_key("quorate log v1 segment", &[]);
     blake3::keyed_hash(&key, bytes).as_bytes()[..16].try_into().expect("16 of 32 bytes")
@@ -100,7 +101,7 @@ fn checksum(bytes: &[u8]) -> [u8; 16] {
 /// A segment that holds a part of the log, or is about to.
 #[derive(Clone, Debug)]
 pub struct Segment {
-    /// Its place in the log.
+    /// The segment's sequence number in the log.
     pub sequence: u32,
     /// The file's number.
     pub file: u16,
@@ -108,10 +109,11 @@ pub struct Segment {
     pub bytes: u32,
     /// Where the next batch goes. Invariant: `FIRST_BATCH <= end <= bytes`, a whole number of blocks.
     pub end: u32,
-    /// The highest place of each group's entries in it, cut ones included. Groups whose floor has passed it may be missing.
+    /// The highest slot of each group's entries in the segment, including truncated ones. A group that has
+    /// compacted past that slot may be omitted.
     pub highest: BTreeMap<GroupId, Slot>,
-    /// The batch with which its preamble was complete: the newest votes and floors that it repeats, so that no older segment is needed
-    /// for them. 0 before.
+    /// The number of the batch that completed the segment's preamble, or 0 until then. The preamble repeats
+    /// the newest votes and compaction records, so that no older segment is needed for them.
     pub opened_by: u64,
 }
 
@@ -120,11 +122,11 @@ impl Segment {
     pub(crate) fn empty(sequence: u32, file: u16, bytes: u32) -> Segment {
         Segment { sequence, file, bytes, end: FIRST_BATCH, highest: BTreeMap::new(), opened_by: 0 }
     }
-    /// Bytes that still fit.
+    /// The free space, in bytes.
     pub(crate) fn space(&self) -> usize {
         (self.bytes - self.end) as usize
     }
-    /// Remembers that an entry lies in it.
+    /// Notes that the segment holds an entry of `group` for the slot `place`.
     pub(crate) fn holds(&mut self, group: GroupId, place: Slot) {
         let highest = self.highest.entry(group).or_default();
         *highest = place.max(*highest);

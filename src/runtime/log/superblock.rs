@@ -1,5 +1,5 @@
-//! The superblock: a node's identity on its own disk. `quorate init` writes it, and every start reads it and
-//! raises its generation.
+//! The superblock: a node's identity on its own disk. `quorate init` writes it. Every start reads it and
+//! raises its `generation`, the incarnation number that identifies one run of the node.
 //!
 //! A node that starts under its old identity on an empty, foreign or damaged directory may have forgotten its
 //! promises (an acceptor with a lost disk must abstain: Chandra et al., "Paxos made live", PODC '07). A node
@@ -25,19 +25,20 @@ const MAGIC: u64 = u64::from_le_bytes(*b"QUOSUPER");
 const FORMAT_WITH_LEVEL: u32 = 2;
 const LEVEL_AT: usize = 88;
 const HISTORY_AT: usize = 96;
-/// A place of the history: the first and the last incarnation, and the end plus one or zero.
+/// The size of one history entry: the first incarnation, the last incarnation, and the log's end plus one
+/// (zero if unknown).
 const STARTS_BYTES: usize = 24;
 
-/// What a node knows about itself.
+/// A node's persistent identity and start history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Superblock {
-    /// The cluster and the member.
+    /// The cluster id and the node id.
     pub identity: Identity,
-    /// Rises with every start; a node uses it as its incarnation.
+    /// The node's incarnation number, which increases with every start.
     pub generation: u64,
-    /// A log has been begun; from now on an empty directory means that it was wiped.
+    /// Whether the log has been created. From then on, an empty log directory means that it was wiped.
     pub established: bool,
-    /// The group that the node is a member of, as its first start knew it; zeros before.
+    /// A digest of the settings that define the node's group, as of its first start. All zeros before that.
     pub membership: [u8; 32],
     /// The latest starts. Release 0.1.0 ignores these bytes and zeroes them.
     pub history: History,
@@ -77,7 +78,7 @@ pub enum SuperblockError {
         /// The superblock's path.
         file: PathBuf,
     },
-    /// Another version of this program wrote it.
+    /// The superblock has a format version that this program does not support.
     #[error("{} has format version {found}, but this program supports version {known}. Cure: start the version that wrote it", file.display())]
     Format {
         /// The superblock's path.
@@ -109,13 +110,13 @@ pub enum SuperblockError {
     },
 }
 
-/// What one copy turned out to be.
+/// The result of decoding one copy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[expect(clippy::large_enum_variant, reason = "two exist at a time, and the type is `Copy`")]
 pub(crate) enum Copy {
     /// The copy is valid.
     Valid(Superblock),
-    /// It verifies, but another version wrote it.
+    /// The copy has a valid checksum, but an unknown format version.
     Version(u32),
     /// The copy fails verification.
     Damaged,
@@ -126,7 +127,8 @@ pub fn path(data: &Path) -> PathBuf {
     data.join("superblock")
 }
 
-/// Makes a node's data directory with a superblock of generation 0 and an empty directory for each shard's log. For `quorate init`.
+/// Creates a node's data directory, with a superblock of generation 0 and an empty directory for each shard's
+/// log. Used by `quorate init`.
 pub fn create(data: &Path, identity: Identity, shards: u16) -> Result<(), SuperblockError> {
     let file = path(data);
     let io = |error| SuperblockError::Io { file: file.clone(), error };
@@ -141,7 +143,7 @@ pub fn create(data: &Path, identity: Identity, shards: u16) -> Result<(), Superb
     })
 }
 
-/// Keeps other processes off a data directory until the file is dropped.
+/// Locks a data directory against other processes until the returned file is dropped.
 pub fn lock(data: &Path) -> Result<std::fs::File, SuperblockError> {
     let file = path(data);
     let opened = std::fs::File::open(&file).map_err(|error| match error.kind() {
@@ -155,7 +157,7 @@ pub fn lock(data: &Path) -> Result<std::fs::File, SuperblockError> {
     }
 }
 
-/// Judges the file's bytes: what the node knows, or why it may not start.
+/// Returns the newest valid copy in the file's bytes, or the reason why the node may not start.
 pub fn validate(
     file: &Path,
     bytes: &[u8],
@@ -191,7 +193,8 @@ impl Superblock {
             .encode()
             .repeat(2)
     }
-    /// Begins a life of the node: reads who it is, and raises the generation durably before anything can be sent in it.
+    /// Begins a new incarnation: reads the superblock and durably raises its generation, before the node can
+    /// send anything.
     pub fn open(
         driver: &mut dyn Driver,
         data: &Path,
@@ -240,7 +243,7 @@ impl Superblock {
         let forget_end = |starts: Starts| Starts { end: starts.end.filter(|_| shard == 0), ..starts };
         History(self.history.0.map(forget_end))
     }
-    /// Says that the log has been begun. After `Log::recover`, before anything is sent.
+    /// Records that the log has been created. Call it after `Log::recover` and before anything is sent.
     pub fn establish(&mut self, driver: &mut dyn Driver, data: &Path) -> Result<(), SuperblockError> {
         if self.established {
             return Ok(());
@@ -258,7 +261,8 @@ impl Superblock {
         let raised = Superblock { level, ..*self };
         raised.overwrite(data).map(|()| *self = raised)
     }
-    /// Makes all later incarnations exceed `lost`, whatever the clock says. The history still lacks it, so peers refuse the node as before.
+    /// Makes all later incarnations exceed `lost`, whatever the clock says. The history still lacks `lost`,
+    /// so peers refuse the node as before.
     pub fn skip_past(data: &Path, lost: u64) -> io::Result<()> {
         let file = path(data);
         let found = validate(&file, &std::fs::read(&file)?, None).map_err(io::Error::other)?;
@@ -339,7 +343,8 @@ impl Superblock {
     }
 }
 
-/// Each copy by itself: a sector that cannot be read must not cost both. It is as good as damaged, and written again.
+/// Reads the two copies separately, so that one unreadable sector does not lose both. An unreadable copy
+/// counts as damaged, and is written again.
 fn read_copies(driver: &mut dyn Driver, file: FileId) -> io::Result<Vec<u8>> {
     let mut copies = vec![0; 2 * ALIGN];
     let mut failed = None;
@@ -354,7 +359,8 @@ fn read_copies(driver: &mut dyn Driver, file: FileId) -> io::Result<Vec<u8>> {
     Ok(copies)
 }
 
-/// Covers the whole block, so that any flipped bit shows. Not keyed with the identity: foreign must be told from damaged.
+/// Covers the whole block, so that any flipped bit is detected. It is not keyed with the identity, so that
+/// another node's superblock can be distinguished from a damaged one.
 fn checksum(bytes: &[u8]) -> [u8; 16] {
     let key = blake3::derive_key("quorate log v1 superblock", &[]);
     blake3::keyed_hash(&key, bytes).as_bytes()[..16].try_into().expect("16 of 32 bytes")
@@ -444,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_foreign_damaged_and_future_ones_are_refused_with_the_cure() {
+    fn missing_foreign_damaged_and_newer_superblocks_are_refused_with_a_remedy() {
         let disk = made();
         let file = path(Path::new("d"));
         let text = |disk: &Rc<RefCell<Disk>>, who| open(disk, who).unwrap_err().to_string();
@@ -467,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn being_established_is_said_once_and_kept() {
+    fn the_established_flag_is_written_once_and_persists() {
         let disk = made();
         let mut block = open(&disk, ME).unwrap();
         assert!(!block.established);

@@ -1,15 +1,16 @@
 //! The log writer. It groups records into batches, submits each batch as a durable write, and turns
-//! out-of-order completions into one increasing durable ticket.
+//! out-of-order completions into one increasing durable *ticket*: the sequence number up to which all records
+//! are durable.
 //!
-//! Each burst of records becomes one batch and one write. Records that arrive while `window` batches are in
-//! flight wait in the ring and share the next batch, so a slower disk gets larger batches. On a saturated disk they also wait for a single
-//! write (`holds_back`).
+//! The records of one turn become one batch and one write. Records that arrive while `window` batches are in
+//! flight wait in the ring and share the next batch, so a slower disk gets larger batches. On a saturated
+//! disk they wait even if only one write is in flight (`holds_back`).
 //!
-//! Writes of up to 8 KiB use registered buffers. Longer writes use huge pages (`io::uring::pool`), which the device handles as one segment.
-//! They are not registered, because all of them would count as locked memory.
+//! Writes of up to 8 KiB use registered buffers. Longer writes use huge pages (`io::uring::pool`), which the
+//! device handles as one segment. They are not registered, because all of them would count as locked memory.
 //!
-//! With `log.durability = "none"`, a record counts as durable once it is handed to the log. The log writes every 10 ms, because a write per
-//! burst would take much of a lone request's CPU time.
+//! With `log.durability = "none"`, a record counts as durable once it is handed to the log. The log then
+//! writes every 10 ms, because a write per turn would take much of a lone request's CPU time.
 
 use super::compact::{FULL_PAUSE, lacking};
 use super::index::{Index, Location};
@@ -26,32 +27,35 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Marks a token's value: preparing a segment. Batches are named by their numbers.
+/// The token flag for a step of preparing a segment. The token of a batch has no flag, only the batch's
+/// number.
 pub(super) const PREPARE: u64 = 1 << 62;
-/// Marks a token's value: a step of rewriting.
+/// The token flag for a step of rewriting.
 pub(super) const REWRITE: u64 = 1 << 61;
-/// Marks a token's value: zeros that erase a file.
+/// The token flag for a write of zeros that erases a file.
 pub(super) const ERASE: u64 = 1 << 60;
-/// Marks a token's value: a write to the mirror.
+/// The token flag for a write to the mirror.
 pub(super) const MIRROR: u64 = 1 << 59;
-/// Marks a token's value: a read of the scrubber.
+/// The token flag for a read by the scrubber.
 pub(super) const SCRUB: u64 = 1 << 58;
-/// Marks a token's value: a fetch, whose number follows.
+/// The token flag for a fetch. The lower bits hold the fetch's number.
 pub(super) const FETCH: u64 = 1 << 63;
-/// A longer burst is not held back, because one write at a time would limit the bandwidth.
+/// Waiting records of at least this total size are not held back, because one write at a time would limit the
+/// bandwidth.
 const HELD_BYTES_MAX: usize = 512 << 10;
 
-/// A shard's log, recovered, to be written on. Made by [`Log::recover`]; it holds no open file until [`Log::start`].
+/// A shard's recovered, writable log. [`Log::recover`] creates it, and it has no open file until
+/// [`Log::start`].
 pub struct Log {
     pub(super) options: Options,
     must_sync: SharedCounter,
     pub(super) keys: Keys,
     pub(super) index: Index,
-    /// Those that are needed, oldest first; the last is being written.
+    /// The segments that are still needed, oldest first. The last is being written.
     pub(super) segments: VecDeque<Segment>,
-    /// Those that are ready to be written, in their order.
+    /// The prepared segments, in the order in which they will be used.
     pub(super) spares: VecDeque<Segment>,
-    /// No longer needed, but no durable batch says so yet.
+    /// The segments that are no longer needed, until a durable batch records that.
     pub(super) retired: VecDeque<Segment>,
     /// Files that can be reused.
     pub(super) free: Vec<Free>,
@@ -64,30 +68,30 @@ pub struct Log {
     pub(super) missing: SortedMap<Location, record::RecordHeader>,
     pub(super) scrub: super::scrub::Scrub,
     pub(super) health: std::sync::Arc<super::Health>,
-    /// The file system cannot set space aside.
+    /// Whether the file system has refused to allocate space in advance.
     pub(super) cannot_allocate: bool,
-    /// How long writes have taken lately.
-    pub(super) lately: Duration,
+    /// A moving average of the duration of batch writes.
+    pub(super) recent_latency: Duration,
     pub(super) mean_write_bytes: usize,
     pub(super) disk_full: bool,
-    /// What the kernel said when it became so, or what else there was not enough of.
+    /// The errno of the last shortage of disk space or file descriptors.
     pub(super) lacking: i32,
-    /// Unless it is `u64::MAX`, the log reports no more room than this, and fills only one more file.
+    /// Unless it is `u64::MAX`, the log reports no more free space than this, and fills only one more file.
     pub(super) space_max: SharedCounter,
     pub(super) may_grow: SharedCounter,
-    /// That file.
+    /// The one further file that the log may fill while `space_max` is set.
     pub(super) from_reserve: Option<u16>,
-    /// Before then no further file is made.
+    /// The earliest time at which to try again to create a file.
     pub(super) create_at: Instant,
-    /// By file number less one, while started.
+    /// The open files, indexed by file number minus one. Empty until `start`.
     files: Vec<FileId>,
-    /// How many files there are; they are numbered from 1.
+    /// The number of segment files. They are numbered from 1.
     pub(super) file_count: u16,
-    /// How many of them are in the directory whatever happens to the power: what batches say of files.
+    /// How many of the files have a durable directory entry. Batch headers record this count.
     pub(super) named_count: u16,
     buffered: bool,
     slot: u8,
-    /// What was wrong with the end that recovery has cut, if anything.
+    /// What was wrong with the torn tail that recovery truncated, if there was one.
     pub(super) torn: Option<String>,
 
     /// The number of the newest submitted batch.
@@ -96,22 +100,24 @@ pub struct Log {
     pub(super) chain: Checksum,
     /// All batches up to this one are durable.
     pub(super) durable_through: u64,
-    /// Everything before it is durable.
+    /// The location before which everything is durable.
     pub(super) durable_end: Location,
-    /// The highest `oldest` that a durable batch states.
+    /// The highest `oldest` that a durable batch header records.
     pub(super) oldest_stated: u32,
     pub(super) flights: VecDeque<PendingWrite>,
-    /// Floors that are not durable yet, with their batch.
+    /// The compaction records that are not durable yet, as (batch, group, slot).
     pub(super) pending_compactions: VecDeque<(u64, GroupId, Slot)>,
-    /// Preamble of the current segment that is still to be written.
-    pub(super) carry: VecDeque<Stored>,
-    /// Taken from the source, and did not fit.
+    /// The unwritten part of the current segment's preamble, which repeats the newest votes and compaction
+    /// records.
+    pub(super) pending_preamble: VecDeque<Stored>,
+    /// A record that was taken from the source but is not in a batch yet.
     held: Option<Stored>,
     last_ticket: Ticket,
     durable_ticket: Ticket,
-    /// The newest batch says nothing that wants to be sealed.
+    /// Whether no durability marker is needed. A marker is an empty batch that records that the earlier
+    /// batches are durable.
     pub(super) is_marked: bool,
-    /// When to write a seal, if nothing else comes before.
+    /// When to write a durability marker, unless another batch is written first.
     marker_at: Option<Instant>,
     /// When records were first seen waiting.
     waiting_since: Option<Instant>,
@@ -120,12 +126,12 @@ pub struct Log {
     pub(super) figures: Figures,
 }
 
-/// A file that may be used again.
+/// A file that can be reused.
 #[derive(Clone, Copy, Debug)]
 pub struct Free {
     /// The file's number, from 1.
     pub file: u16,
-    /// It was filled with zeros once, to its full size.
+    /// Whether it has been filled with zeros to its full size at some time.
     pub filled: bool,
 }
 
@@ -137,9 +143,9 @@ pub(super) struct PendingWrite {
     archive_epoch: u32,
     end: Location,
     submitted: Instant,
-    /// Its write has failed for lack of space and has not succeeded since.
+    /// Whether the write has failed for lack of space and has not succeeded since.
     is_blocked: bool,
-    /// Its bytes, and when to write them again.
+    /// After such a failure, the batch's bytes and the time at which to write them again.
     retry: Option<(Buffer, Instant)>,
 }
 
@@ -157,9 +163,9 @@ pub(super) struct Figures {
     pub rewritten: u64,
     pub archived_bytes: u64,
     pub compactions: u64,
-    /// From when records were seen waiting to their submission.
+    /// The time from when records were first seen waiting until their submission.
     pub append: Histogram<u64>,
-    /// From submission to stable storage.
+    /// The time from submission until the batch is on stable storage.
     pub sync: Histogram<u64>,
 }
 
@@ -185,10 +191,11 @@ impl Figures {
     }
 }
 
-/// A batch that is being put together in its buffer.
+/// A batch that is being assembled in its buffer.
 struct Building {
     buffer: Buffer,
-    /// Up to where it may grow: a usual batch, a long record, or the segment's room.
+    /// The maximum size of this batch: that of a usual batch or of one long record, limited by the segment's
+    /// free space.
     limit: usize,
     used: usize,
     records: u32,
@@ -197,7 +204,7 @@ struct Building {
 }
 
 impl Log {
-    /// A log whose last batch is `number` with checksum `chain`, all durable. Used by recovery.
+    /// Creates a log from its index and segments. Recovery fills in the remaining state.
     pub(super) fn assemble(options: Options, keys: Keys, index: Index, segments: VecDeque<Segment>) -> Log {
         Log {
             options,
@@ -223,7 +230,7 @@ impl Log {
             lacking: 0,
             cannot_allocate: false,
             disk_full: false,
-            lately: Duration::ZERO,
+            recent_latency: Duration::ZERO,
             mean_write_bytes: 0,
             files: Vec::new(),
             file_count: 0,
@@ -238,7 +245,7 @@ impl Log {
             oldest_stated: 0,
             flights: VecDeque::new(),
             pending_compactions: VecDeque::new(),
-            carry: VecDeque::new(),
+            pending_preamble: VecDeque::new(),
             held: None,
             last_ticket: Ticket::ZERO,
             durable_ticket: Ticket::ZERO,
@@ -265,7 +272,7 @@ impl Log {
             epoch => self.open_archive(driver, epoch, false),
         }
     }
-    /// Closes the files. Nothing is in flight.
+    /// Closes the files. No write may be in flight.
     pub(super) fn stop(&mut self, driver: &mut dyn Driver) {
         assert!(self.flights.is_empty());
         let archive = std::mem::take(&mut self.archive.files).into_iter().flatten();
@@ -287,15 +294,15 @@ impl Log {
     pub fn durable(&self) -> Ticket {
         self.durable_ticket
     }
-    /// Whether what is written is on stable storage.
+    /// Whether writes are synced to stable storage.
     pub fn is_durable(&self) -> bool {
         self.options.durable || self.must_sync.get() != 0
     }
-    /// Setting this to 1 makes all later writes durable, whatever the options say.
+    /// Returns a shared flag. Setting it to 1 makes all later writes durable, whatever the options say.
     pub fn must_sync(&self) -> SharedCounter {
         self.must_sync.clone()
     }
-    /// Which of the node's shards it belongs to.
+    /// The index of the log's shard on its node.
     pub fn shard(&self) -> u16 {
         self.options.shard
     }
@@ -303,20 +310,23 @@ impl Log {
     pub fn index(&self) -> &Index {
         &self.index
     }
-    /// Why the node must end, once it must.
+    /// The fatal error, if there has been one. The node must then exit.
     pub fn failed(&self) -> Option<&Fatal> {
         self.failed.as_ref()
     }
-    /// The file system refused to go past the page cache: the log is as durable, but costs more CPU and memory.
+    /// Whether the file system has refused direct I/O. The log is then just as durable, but uses more CPU and
+    /// memory.
     pub fn is_buffered(&self) -> bool {
         self.buffered
     }
-    /// How many bytes of batches fit into what is prepared. It falls towards zero only when no segment can be made (disk full).
+    /// The free bytes in the active and spare segments. It approaches zero only when no segment can be
+    /// created (disk full).
     pub(crate) fn space(&self) -> u64 {
         let spares = self.spares.iter().map(|s| s.space() as u64).sum::<u64>();
         spares + self.active().space() as u64
     }
-    /// The same while it can only fall; there is always more while segments can be made.
+    /// The free space to publish. It is 0 while a write waits for space, and at most `space` while the disk
+    /// is full. While segments can be created, only `space_max` limits it.
     pub(crate) fn known_space(&self) -> u64 {
         if self.is_blocked() {
             0
@@ -326,16 +336,17 @@ impl Log {
             self.space_max.get()
         }
     }
-    /// Whether making a segment or writing a batch failed for lack of space; tried again every second.
+    /// Whether creating a segment or writing a batch has failed for lack of space. The log retries every
+    /// second.
     pub(crate) fn is_disk_full(&self) -> bool {
         self.disk_full || self.is_blocked()
     }
     fn is_blocked(&self) -> bool {
         self.flights.iter().any(|flight| flight.is_blocked)
     }
-    /// Nothing is in flight, and nothing more needs writing.
+    /// Whether no write is in flight and nothing remains to be written.
     pub(crate) fn is_quiet(&self) -> bool {
-        self.flights.is_empty() && self.is_marked && self.held.is_none() && self.carry.is_empty()
+        self.flights.is_empty() && self.is_marked && self.held.is_none() && self.pending_preamble.is_empty()
     }
     pub(super) fn active(&self) -> &Segment {
         self.segments.back().expect("a log has a segment")
@@ -350,12 +361,14 @@ impl Log {
         segment::path(&self.options.directory, file)
     }
 
-    /// Takes records from `source` while the window and the prepared segments have room, and submits them. Returns how many.
+    /// Takes records from `source` while the window and the prepared segments have space, and submits them.
+    /// Returns how many it took.
     pub fn append(&mut self, driver: &mut dyn Driver, source: &mut impl FnMut() -> Option<Stored>) -> usize {
         self.append_with_hint(driver, source, 0)
     }
-    /// Whether a burst of this many bytes should wait for the write in flight. On a saturated disk it would delay that write, and the two
-    /// would complete together, which leaves first the cores idle and then the disk.
+    /// Whether waiting records of this total size should wait for the write in flight. On a saturated disk a
+    /// second write would delay the first, and the two would complete together, which leaves first the cores
+    /// idle and then the disk.
     pub(super) fn holds_back(&mut self, now: Instant, bytes: usize) -> bool {
         let is_writing =
             !self.flights.is_empty() && self.held.is_none() && self.is_durable() && !self.is_disk_full();
@@ -379,7 +392,7 @@ impl Log {
                 self.held = source();
                 taken += usize::from(self.held.is_some());
             }
-            if self.held.is_none() && self.carry.is_empty() {
+            if self.held.is_none() && self.pending_preamble.is_empty() {
                 self.waiting_since = None;
                 break;
             }
@@ -387,14 +400,14 @@ impl Log {
             if self.flights.len() == self.options.window {
                 break;
             }
-            let need = self.carry.front().or(self.held.as_ref()).map_or(0, record::record_bytes);
+            let need = self.pending_preamble.front().or(self.held.as_ref()).map_or(0, record::record_bytes);
             let Some(building) = self.begin(driver, need, bytes) else { break };
             taken += self.fill_and_submit(driver, building, source);
         }
         taken
     }
-    /// Writes a batch without records if the newest one's durability, or the oldest segment, is not yet written down. Returns whether
-    /// it did.
+    /// Writes a durability marker (an empty batch) if the log has not yet recorded that its newest batch is
+    /// durable, or which segment is the oldest. Returns whether it did.
     pub(crate) fn write_marker(&mut self, driver: &mut dyn Driver) -> bool {
         if self.failed.is_some() || self.is_marked || !self.flights.is_empty() {
             return false;
@@ -404,18 +417,19 @@ impl Log {
         self.figures.markers += 1;
         true
     }
-    /// Makes a batch due, with or without records.
+    /// Requests a batch now, even if there are no records to write.
     pub(super) fn request_marker(&mut self, now: Instant) {
         self.is_marked = false;
         self.marker_at = Some(now);
     }
-    /// When `write_marker` is due. Not while it could do nothing: whoever waits for it would not sleep.
+    /// When `write_marker` is due. `None` while it could do nothing, because the agent would otherwise spin.
     pub(crate) fn marker_at(&self) -> Option<Instant> {
         let has_space = ALIGN <= self.active().space() || self.has_next();
         if self.is_marked || !self.flights.is_empty() || !has_space { None } else { self.marker_at }
     }
 
-    /// A buffer for a batch whose first record takes `need` bytes; a new segment if it does not fit. `None` if there is none.
+    /// Starts a batch whose first record takes `need` bytes, in the next segment if it does not fit into this
+    /// one. Returns `None` if the next segment is not ready.
     fn begin(&mut self, driver: &mut dyn Driver, need: usize, size_hint: usize) -> Option<Building> {
         assert!(
             need <= record::batch_bytes(self.options.body_max),
@@ -428,8 +442,12 @@ impl Log {
                 return None;
             }
             self.change_segment();
-            // The preamble goes first now.
-            return self.begin(driver, self.carry.front().map_or(need, record::record_bytes), size_hint);
+            // The new segment's preamble comes before the record.
+            return self.begin(
+                driver,
+                self.pending_preamble.front().map_or(need, record::record_bytes),
+                size_hint,
+            );
         }
         let size_hint = (BATCH_HEADER + size_hint)
             .next_multiple_of(ALIGN)
@@ -443,10 +461,10 @@ impl Log {
     fn change_segment(&mut self) {
         let next = self.spares.pop_front().expect("a spare");
         assert!(next.sequence == self.active().sequence + 1);
-        self.leave_as_it_is(next.sequence);
+        self.stop_zeroing(next.sequence);
         self.segments.push_back(next);
-        // What of the last preamble is still to be written goes with this one.
-        self.carry = self.preamble();
+        // The new preamble replaces any unwritten part of the previous one.
+        self.pending_preamble = self.preamble();
     }
 
     fn fill_and_submit(
@@ -455,11 +473,11 @@ impl Log {
         mut building: Building,
         source: &mut dyn FnMut() -> Option<Stored>,
     ) -> usize {
-        while let Some(stored) = self.carry.pop_front_if(|s| building.fits(s)) {
+        while let Some(stored) = self.pending_preamble.pop_front_if(|s| building.fits(s)) {
             self.encode(driver, &mut building, stored);
         }
         let mut taken = 0;
-        while self.carry.is_empty() {
+        while self.pending_preamble.is_empty() {
             if self.held.is_none() {
                 self.held = source();
                 taken += usize::from(self.held.is_some());
@@ -541,7 +559,7 @@ impl Log {
             mirror.add(now, file, is_first, self.number, building.buffer.bytes());
         }
         segment.end += length as u32;
-        if segment.opened_by == 0 && self.carry.is_empty() {
+        if segment.opened_by == 0 && self.pending_preamble.is_empty() {
             segment.opened_by = self.number;
         }
         self.flights.push_back(PendingWrite {
@@ -592,7 +610,7 @@ impl Log {
         self.flights.iter().filter_map(|flight| Some(flight.retry.as_ref()?.1)).min()
     }
 
-    /// Takes a completion in.
+    /// Handles the completion of one of the log's operations.
     pub fn complete(&mut self, completion: Completion, driver: &mut dyn Driver) {
         if completion.token.value & FETCH != 0 {
             return self.fetched(completion, driver);
@@ -619,7 +637,7 @@ impl Log {
                 flight.is_blocked = false;
                 let took = driver.now().since(flight.submitted);
                 self.figures.sync.saturating_record(took.as_nanos() as u64);
-                self.lately = (7 * self.lately + took) / 8;
+                self.recent_latency = (7 * self.recent_latency + took) / 8;
                 self.mean_write_bytes = (7 * self.mean_write_bytes + buffer.len) / 8;
                 driver.release(buffer);
                 self.advance(driver.now());
@@ -669,11 +687,11 @@ impl Log {
         let live = self.missing.iter().filter(|(_, header)| self.index.is_live(header));
         live.map(|(at, header)| super::MissingBody::of(header, self.path(file(*at)))).collect()
     }
-    /// What was wrong with the end that recovery has cut, if anything.
+    /// What was wrong with the torn tail that recovery truncated, if there was one.
     pub fn torn(&self) -> Option<&str> {
         self.torn.as_deref()
     }
-    /// The oldest place of a group that the log holds; 0 for none.
+    /// The oldest slot of `group` that the log holds, or 0 if there is none.
     pub(crate) fn first(&self, group: GroupId) -> Slot {
         let held = self.index.group(group).map(|group| group.places()).filter(|places| !places.is_empty());
         held.map_or(Slot::ZERO, |places| Slot(places.start))
@@ -692,7 +710,7 @@ impl Log {
         }
         self.failed.get_or_insert(fatal);
     }
-    /// Raises the watermark over all batches that are done without a gap.
+    /// Advances the durable position over all batches that have completed without a gap.
     fn advance(&mut self, now: Instant) {
         if self.failed.is_some() {
             return;
@@ -718,16 +736,17 @@ impl Log {
 }
 
 impl Building {
-    /// A record too long for a usual batch takes a block of short ones before it along, up to `most` bytes: a write of their own
-    /// would cost as much as a long one.
+    /// Raises the limit, up to `most` bytes, so that a record too long for a usual batch can join up to one
+    /// block of short records before it. A separate write for them would cost as much as a long one.
     fn grow_for(&mut self, stored: &Stored, most: usize) {
         let limit = (self.used + record::record_bytes(stored)).next_multiple_of(ALIGN);
         if self.used <= ALIGN && self.limit < limit && limit <= most {
             self.limit = limit;
         }
     }
-    /// Where the next record goes. A batch begins in a buffer for its first record, and moves when it outgrows that: short and long writes
-    /// are fastest from different memory.
+    /// Returns the space for the next record. A batch starts in a buffer sized for its first record, and
+    /// moves to a larger one when it outgrows that, because short and long writes are fastest from different
+    /// buffer pools.
     fn space_for(&mut self, bytes: usize, driver: &mut dyn Driver) -> &mut [u8] {
         if self.buffer.capacity() < self.used + bytes {
             let mut buffer = driver.buffer(self.limit);

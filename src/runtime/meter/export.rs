@@ -13,8 +13,9 @@ use serde_json::{Map, Value as Json, json};
 use std::fmt::Write;
 use std::sync::Mutex;
 
-/// Upper bounds of the exported buckets: nanoseconds, and the same in seconds as text. A fixed ladder, so that nodes add up.
-const LADDER: [(u64, &str); 22] = [
+/// The upper bounds of the exported buckets, in nanoseconds and as text in seconds. They are fixed, so that
+/// the histograms of different nodes can be added.
+const BUCKET_BOUNDS: [(u64, &str); 22] = [
     (1_000, "0.000001"),
     (2_000, "0.000002"),
     (5_000, "0.000005"),
@@ -44,10 +45,10 @@ const QUANTILES: [(u64, &str); 4] = [(500, "p50"), (900, "p90"), (990, "p99"), (
 
 type Labels = Vec<(&'static str, String)>;
 
-/// A copy of what some agents had to tell: families by name, each with one series a set of labels.
+/// A snapshot of some agents' metrics: families by name, each with one series per set of labels.
 #[derive(Clone, Debug, Default)]
 pub struct Figures {
-    /// Put before the labels of every series, such as `node` and `group`.
+    /// The labels that precede those of every series, such as `node` and `group`.
     base: Labels,
     families: SortedMap<&'static str, Family>,
     declared: Vec<Declared>,
@@ -75,39 +76,40 @@ struct Family {
 enum Value {
     Counter(u64),
     Gauge(f64),
-    /// A gauge whose equal series add up.
+    /// A gauge whose series with equal labels are summed.
     Share(f64),
     Latency(Box<Latency>),
 }
 
-/// A histogram brought down to the ladder.
+/// A histogram reduced to the exported buckets.
 #[derive(Clone, Debug, Default)]
 struct Latency {
     /// `counts[i]` values are above bound `i - 1` and at most bound `i`; those above the last bound are only in `count`.
-    counts: [u64; LADDER.len()],
+    counts: [u64; BUCKET_BOUNDS.len()],
     count: u64,
     sum_nanos: u128,
     quantile_nanos: [u64; QUANTILES.len()],
     max_nanos: u64,
-    /// Each value with its count, of each histogram that was added.
+    /// The recorded values with their counts, one list for each histogram that was added.
     recorded: Vec<std::sync::Arc<[(u64, u64)]>>,
 }
 
 impl Latency {
-    /// One pass over the recorded values.
+    /// Reduces a histogram in one pass over its recorded values.
     fn of(nanos: &Histogram<u64>) -> Latency {
         let mut latency = Latency { count: nanos.len(), max_nanos: nanos.max(), ..Latency::default() };
-        let (mut rung, mut quantile, mut seen) = (0, 0, 0u64);
+        let (mut bucket, mut quantile, mut seen) = (0, 0, 0u64);
         let mut recorded = Vec::new();
         for value in nanos.iter_recorded() {
             let (count, highest) = (value.count_since_last_iteration(), value.value_iterated_to());
-            // A value stands for a range of equal precision; its lowest decides the rung, so that a bound counts as reached.
+            // An HDR value stands for a range. Its lower end selects the bucket, so that a value equal to a
+            // bound counts in that bound's bucket.
             let lowest = nanos.lowest_equivalent(highest);
-            while rung < LADDER.len() && LADDER[rung].0 < lowest {
-                rung += 1;
+            while bucket < BUCKET_BOUNDS.len() && BUCKET_BOUNDS[bucket].0 < lowest {
+                bucket += 1;
             }
-            if rung < LADDER.len() {
-                latency.counts[rung] += count;
+            if bucket < BUCKET_BOUNDS.len() {
+                latency.counts[bucket] += count;
             }
             latency.sum_nanos += u128::from(nanos.median_equivalent(highest)) * u128::from(count);
             seen += count;
@@ -121,7 +123,8 @@ impl Latency {
         latency
     }
 
-    /// Adds the counts of `other`. Quantiles of a sum cannot be had from quantiles: the larger is told, which errs on the slow side.
+    /// Adds the counts of `other`. Quantiles cannot be combined exactly, so each is the larger of the two,
+    /// which overestimates latency.
     fn add(&mut self, other: &Latency) {
         self.counts.iter_mut().zip(other.counts).for_each(|(mine, its)| *mine += its);
         self.count += other.count;
@@ -156,18 +159,19 @@ fn seconds(nanos: u128) -> f64 {
 }
 
 impl Figures {
-    /// No figures yet; `base` goes before the labels of every series.
+    /// Creates an empty set of metrics. `base` precedes the labels of every series.
     pub fn new(base: &[(&'static str, &str)]) -> Figures {
         Figures { base: owned(base), families: SortedMap::new(), declared: Vec::new() }
     }
 
-    /// Forgets the figures and keeps the base labels.
+    /// Removes the metrics and keeps the base labels.
     pub fn clear(&mut self) {
         self.families.clear();
         self.declared.clear();
     }
 
-    /// Takes in what `other` holds. Equal series add up, gauges take the larger.
+    /// Merges the metrics of `other`. Series with equal labels are added, except that plain gauges take the
+    /// larger value.
     pub fn merge(&mut self, other: &Figures) {
         for Declared { name, help, labels, label, values } in &other.declared {
             for value in *values {
@@ -225,7 +229,7 @@ impl Figures {
         base.cloned().chain(owned(labels)).collect()
     }
 
-    /// The figures in the Prometheus text format, version 0.0.4.
+    /// The metrics in the Prometheus text format, version 0.0.4.
     pub fn to_prometheus(&self) -> String {
         let mut out = String::with_capacity(16 * 1024);
         for (name, family) in &self.families {
@@ -244,7 +248,8 @@ impl Figures {
         out
     }
 
-    /// The figures as an object of families, each a list of series. Latencies are in seconds, with quantiles.
+    /// The metrics as a JSON object of families, each a list of series. Latencies are in seconds, with
+    /// quantiles.
     pub fn to_json(&self) -> Json {
         let families = self.families.iter().map(|(name, family)| {
             let series = family.series.iter().map(|(labels, value)| {
@@ -262,19 +267,19 @@ impl Figures {
     }
 }
 
-/// The sum of some histograms, on the exported ladder of buckets.
+/// The sum of some histograms, in the exported buckets.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Buckets {
     /// The values in each bucket, not cumulative. The last is for those above all of [`Buckets::bounds`].
-    pub counts: [u64; LADDER.len() + 1],
+    pub counts: [u64; BUCKET_BOUNDS.len() + 1],
     /// The sum of the values, in seconds.
     pub sum: f64,
 }
 
 impl Buckets {
     /// The upper bounds of the buckets, in seconds.
-    pub fn bounds() -> [f64; LADDER.len()] {
-        LADDER.map(|(nanos, _)| seconds(nanos.into()))
+    pub fn bounds() -> [f64; BUCKET_BOUNDS.len()] {
+        BUCKET_BOUNDS.map(|(nanos, _)| seconds(nanos.into()))
     }
 }
 
@@ -308,8 +313,8 @@ impl Figures {
                 all.add(latency);
             }
         }
-        let mut counts = [all.count - all.counts.iter().sum::<u64>(); LADDER.len() + 1];
-        counts[..LADDER.len()].copy_from_slice(&all.counts);
+        let mut counts = [all.count - all.counts.iter().sum::<u64>(); BUCKET_BOUNDS.len() + 1];
+        counts[..BUCKET_BOUNDS.len()].copy_from_slice(&all.counts);
         Buckets { counts, sum: seconds(all.sum_nanos) }
     }
 
@@ -365,7 +370,7 @@ fn owned(labels: &[(&'static str, &str)]) -> Labels {
 
 fn write_latency(out: &mut String, name: &str, labels: &Labels, latency: &Latency) {
     let mut at_most = 0;
-    for ((_, bound), count) in LADDER.iter().zip(latency.counts) {
+    for ((_, bound), count) in BUCKET_BOUNDS.iter().zip(latency.counts) {
         at_most += count;
         line(out, name, "_bucket", labels, Some(bound), &at_most.to_string());
     }
@@ -405,7 +410,7 @@ fn float(value: f64) -> String {
     }
 }
 
-/// Where core threads lay their figures for whoever asks: one place a core.
+/// Where the core threads publish their metrics for other threads to read. Each core has one slot.
 pub struct MetricsBoard {
     places: Vec<Mutex<Figures>>,
 }
@@ -416,7 +421,8 @@ impl MetricsBoard {
         MetricsBoard { places: (0..places).map(|_| Mutex::default()).collect() }
     }
 
-    /// Lays `figures` on a place and gives back what lay there, to be cleared and filled again.
+    /// Swaps `figures` into the slot `place`. The caller gets the previous metrics back, to clear and fill
+    /// again.
     pub fn publish(&self, place: usize, figures: &mut Figures) {
         std::mem::swap(&mut *lock(&self.places[place]), figures);
     }
@@ -438,12 +444,12 @@ impl MetricsBoard {
         sum
     }
 
-    /// The same for counters or gauges.
+    /// The sum of a family of counters or gauges, over all publishers.
     pub fn total(&self, name: &str) -> f64 {
         self.places.iter().map(|place| lock(place).total(name, &[])).sum()
     }
 
-    /// Returns the figures of all publishers, merged.
+    /// Returns the metrics of all publishers, merged.
     pub fn figures(&self) -> Figures {
         let mut all = Figures::default();
         for place in &self.places {
@@ -472,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn the_text_is_as_the_format_says() {
+    fn the_text_follows_the_prometheus_format() {
         let text = sample().to_prometheus();
         let head = "# HELP quorate_commands_total Commands taken.\n\
             # TYPE quorate_commands_total counter\n\
@@ -494,7 +500,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_of_several_cores_add_up() {
+    fn metrics_of_several_cores_add_up() {
         let board = MetricsBoard::new(2);
         let mut figures = sample();
         board.publish(0, &mut figures);
@@ -524,7 +530,8 @@ mod tests {
         assert!((49.5..50.5).contains(&sum), "the sum of 1..=10000 us is 50 s, not {sum}");
     }
 
-    /// A second reader of the format, stricter than Prometheus: panics on anything but what we mean to write.
+    /// An independent parser of the text format, stricter than Prometheus. It panics on anything that the
+    /// exporter is not meant to write.
     fn strict(text: &str) {
         assert!(text.ends_with('\n'));
         let (mut family, mut kind, mut seen, mut families) = ("", "", BTreeSet::new(), BTreeSet::new());

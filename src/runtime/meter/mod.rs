@@ -1,6 +1,8 @@
-//! Counters and HDR histograms. Agents count in plain fields of their own; about once a second each is asked to report.
+//! Metrics: counters and HDR histograms. Each agent counts in its own plain fields, and is asked to report
+//! them about once a second.
 //!
-//! Nothing here is on the hot path: no shared counter, no lock, no allocation while commands flow.
+//! Nothing here is on the hot path, so processing a command touches no shared counter or lock and allocates
+//! nothing for metrics.
 
 pub(crate) mod export;
 pub mod stages;
@@ -12,7 +14,8 @@ pub use turn::Turns;
 
 use hdrhistogram::Histogram;
 
-/// Longest latency that is told apart, in nanoseconds; longer ones count as this.
+/// The longest latency that a histogram distinguishes, in nanoseconds. Longer ones are recorded as this
+/// value.
 pub const LATENCY_NANOS_MAX: u64 = 120_000_000_000;
 
 /// An empty histogram of nanoseconds: 1 us to two minutes at two significant digits, 27 KiB. Record with `saturating_record`.
@@ -20,9 +23,10 @@ pub fn latencies() -> Histogram<u64> {
     Histogram::new_with_bounds(1_000, LATENCY_NANOS_MAX, 2).expect("the bounds are constants that fit")
 }
 
-/// Where an agent's figures go. Names follow Prometheus: `quorate_` prefix, base units, `_total` for counters.
+/// Receives an agent's metrics. Names follow Prometheus: `quorate_` prefix, base units, `_total` for
+/// counters.
 pub trait Report {
-    /// A number that only rises.
+    /// Reports a value that only increases.
     fn counter(
         &mut self,
         name: &'static str,
@@ -40,13 +44,14 @@ pub trait Report {
         _values: &'static [&'static str],
     ) {
     }
-    /// A number that rises and falls.
+    /// Reports a value that can rise and fall.
     fn gauge(&mut self, name: &'static str, help: &'static str, labels: &[(&'static str, &str)], value: f64);
-    /// One thread's part of a gauge that is the sum over several.
+    /// Reports one thread's part of a gauge that is summed over several threads.
     fn share(&mut self, name: &'static str, help: &'static str, labels: &[(&'static str, &str)], value: f64) {
         self.gauge(name, help, labels, value);
     }
-    /// A distribution of nanoseconds, exported in seconds. Cumulative since the start.
+    /// Reports a distribution of nanoseconds, which is exported in seconds. It is cumulative since the node
+    /// started.
     fn latency(
         &mut self,
         name: &'static str,
@@ -56,8 +61,8 @@ pub trait Report {
     );
 }
 
-/// Something that has figures.
+/// A component that has metrics.
 pub trait Metered {
-    /// Tells them all.
+    /// Reports all its metrics to `to`.
     fn report(&self, to: &mut dyn Report);
 }

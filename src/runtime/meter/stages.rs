@@ -3,30 +3,32 @@
 use super::Report;
 use hdrhistogram::Histogram;
 
-/// A stage of a write's way. Each is timed by the agent that ends it.
+/// A stage in the processing of a write. Each is timed by the agent that ends it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 #[repr(u8)]
 pub enum Stage {
-    /// From the turn that takes a batch's first command out of the receive buffer to the batch's leaving; lingering is part of it.
+    /// From reading a batch's first command out of the receive buffer until the batch leaves the front end.
+    /// It includes the wait for more commands.
     Receive,
-    /// From the batch to the replica's turn that takes it.
+    /// From then until the replica takes the batch.
     Queue,
-    /// From there to the log's turn that hands its records to the kernel.
+    /// From then until the log submits the batch's records to the kernel.
     Append,
     /// From the durable write's submission to its completion.
     Sync,
-    /// From an append's leaving to the follower's acknowledgement. Only Raft and Multi-Paxos have it.
+    /// From sending an append until the follower acknowledges it. Only Raft and Multi-Paxos have this stage.
     Replicate,
     /// From the proposal to the commit.
     Quorum,
-    /// From the commit to the reply's making.
+    /// From the commit until the reply is produced.
     Apply,
-    /// From the reply's making to its hand-over to the kernel, unless an earlier send to that client is under way.
+    /// From then until the reply is handed to the kernel. It excludes any wait for an earlier send to the
+    /// same client.
     Reply,
 }
 
 impl Stage {
-    /// All, in the order of the way.
+    /// All stages, in processing order.
     pub const ALL: [Stage; 8] = [
         Stage::Receive,
         Stage::Queue,
@@ -38,7 +40,8 @@ impl Stage {
         Stage::Reply,
     ];
 
-    /// The name of the stage that only commands on cold values have: from the submission of a read to its completion.
+    /// The name of an extra stage for commands on cold values, which must be read from disk: from the
+    /// submission of the read to its completion.
     pub const COLD_READ: &str = "cold-read";
 
     /// The names of `ALL`, and then `COLD_READ`.
@@ -60,12 +63,13 @@ impl Stage {
         }
     }
 
-    /// Tells the stage's latencies. `of` says of what: of a group, or of the shard whose groups share the agent that times the stage.
+    /// Reports the stage's latencies. `of` is the label that names the group, or the shard if its groups
+    /// share the agent that times the stage.
     pub fn report(self, of: (&'static str, &str), nanos: &Histogram<u64>, to: &mut dyn Report) {
         Stage::report_named(self.name(), of, nanos, to);
     }
 
-    /// The same for one of `names`.
+    /// Like `report`, for any stage name in `names`.
     pub fn report_named(name: &str, of: (&'static str, &str), nanos: &Histogram<u64>, to: &mut dyn Report) {
         let help = "Time that batches of commands spend in each stage of processing.";
         to.latency("quorate_stage_seconds", help, &[of, ("stage", name)], nanos);

@@ -11,19 +11,20 @@ pub struct Turns {
 
 struct Longest {
     agent: &'static str,
-    /// Of the window so far, in nanoseconds.
+    /// The longest turn in the current window, in nanoseconds.
     window: u64,
-    /// Of the node's life. Invariant: `window <= ever`.
+    /// The longest turn since the node started. Invariant: `window <= ever`.
     ever: u64,
 }
 
 impl Turns {
-    /// For these agents, named in the order of their turns.
+    /// `agents` lists the agents' names in the order of their turns.
     pub fn new(agents: &[&'static str]) -> Turns {
         Turns { agents: agents.iter().map(|agent| Longest { agent, window: 0, ever: 0 }).collect() }
     }
 
-    /// The agent at `index` has taken a turn this long. For the hot path: two comparisons.
+    /// Records that a turn of the agent at `index` lasted `took`. It is on the hot path, and costs two
+    /// comparisons.
     pub fn note(&mut self, index: usize, took: Duration) {
         let nanos = took.as_nanos() as u64;
         let longest = &mut self.agents[index];
@@ -65,7 +66,7 @@ mod tests {
     use crate::meter::Figures;
 
     #[test]
-    fn the_longest_turn_of_a_window_is_told_and_forgotten_with_it() {
+    fn the_longest_turn_is_reported_and_reset_with_each_window() {
         let mut turns = Turns::new(&["log", "store"]);
         turns.note(0, Duration::from_millis(3));
         turns.note(1, Duration::from_millis(20));

@@ -4,13 +4,13 @@ use bytes::Bytes;
 use quorate_core::base::NodeId;
 use quorate_core::wire::frame::{FrameError, HEADER_BYTES, Header, bytes_max};
 
-/// What has come of the frame that is on its way.
+/// Assembles frames from a stream, and holds the received part of the current frame.
 pub struct Assembler {
-    /// Bytes of the longest frame that is taken in.
+    /// The maximum accepted frame length, in bytes.
     most: usize,
     /// Invariant: shorter than `wanted`.
     frame: Vec<u8>,
-    /// Length of the whole frame, once its header is there.
+    /// The length of the whole frame, once its header has arrived.
     wanted: Option<usize>,
 }
 
@@ -19,7 +19,7 @@ impl Assembler {
     pub fn new(me: NodeId) -> Assembler {
         Assembler { most: bytes_max(me), frame: Vec::new(), wanted: None }
     }
-    /// How long the frame is that begins so.
+    /// The frame length in `header`. Fails if it exceeds the limit.
     fn length(&self, header: &[u8; HEADER_BYTES]) -> Result<usize, FrameError> {
         match Header::parse(header)?.length {
             found if self.most < found => {
@@ -28,14 +28,15 @@ impl Assembler {
             length => Ok(length),
         }
     }
-    /// Whether a part of a frame has come, and not yet the rest.
+    /// Whether only part of a frame has arrived.
     pub fn is_amid_frame(&self) -> bool {
         !self.frame.is_empty()
     }
-    /// Takes bytes in; hands each whole frame to `take`. After an error the stream is out of step for good.
+    /// Consumes received bytes, and calls `take` with each complete frame. After an error the frame
+    /// boundaries are lost, and the stream is unusable.
     pub fn push(&mut self, mut bytes: &[u8], mut take: impl FnMut(Bytes)) -> Result<(), FrameError> {
         while !bytes.is_empty() {
-            // Mostly a frame comes in one piece, and takes its memory at once.
+            // A frame usually arrives with its whole header, so its memory can be allocated once.
             if self.frame.is_empty()
                 && let Some(header) = bytes.first_chunk()
             {
@@ -74,7 +75,7 @@ mod tests {
     use quorate_core::wire::{forward, raft};
 
     #[test]
-    fn what_a_member_hangs_up_on_a_native_client_takes_in() {
+    fn a_native_client_accepts_longer_frames_than_a_member() {
         let mut sealer = Sealer::new(NodeId(1), DirectionKeys::derive(&[1; 32], false));
         sealer.allow(NodeId(64));
         let body = Body::new(vec![b'x'; 3 * FRAME_BYTES_MAX].into());
@@ -121,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stream_out_of_step_is_told_at_the_next_header() {
+    fn a_lost_frame_boundary_is_detected_at_the_next_header() {
         let (_, bytes) = stream();
         let mut assembler = Assembler::new(NodeId(2));
         let mut seen = 0;

@@ -4,7 +4,7 @@
 use quorate_core::base::Prng;
 use std::time::Duration;
 
-/// The pauses of one peer.
+/// The reconnection delays for one peer.
 #[derive(Clone, Debug)]
 pub struct Backoff {
     min: Duration,
@@ -13,13 +13,13 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Pauses from `min` to `max`.
+    /// Creates a backoff whose step grows from `min` to `max`.
     pub fn new(min: Duration, max: Duration) -> Backoff {
         assert!(Duration::ZERO < min);
         assert!(min <= max);
         Backoff { min, max, next: min }
     }
-    /// The next pause: between half of the present step and all of it.
+    /// Returns the next delay, which lies between half of the current step and all of it.
     pub fn pause(&mut self, prng: &mut Prng) -> Duration {
         let step = self.next;
         self.next = (step * 2).min(self.max);
@@ -37,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_to_the_cap_within_their_upper_half_and_begin_anew() {
+    fn delays_double_up_to_the_cap_with_jitter_and_can_be_reset() {
         let mut prng = Prng::from_seed(1);
         let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
         for step in [50, 100, 200, 400, 800, 1000, 1000] {

@@ -10,41 +10,41 @@ use quorate_core::wire::frame::FrameError;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Bytes of frames that a link may have waiting for `open`: two of the largest. Past it the connection is not read from, so the
-/// peer's own queue fills.
+/// The most bytes of frames that a link may have waiting for the `open` agent: two of the largest frames.
+/// Beyond that the connection is not read, so the peer's own queue fills.
 pub const BACKLOG_BYTES_MAX: usize = 4 << 20;
-/// Bytes that may wait for a turn while a stranger shakes hands: a few packets.
+/// The most unprocessed bytes during the handshake of an accepted, unauthenticated connection: a few packets.
 const UNAUTHENTICATED_BYTES_MAX: usize = 8 << 10;
-/// The same for a peer that was dialled: its frames may follow its last packet at once, as many as a turn receives.
+/// The same limit for a peer that this node dialled. Its frames may directly follow its last handshake
+/// packet, as many as one turn receives.
 const DIALLED_BYTES_MAX: usize = 1 << 20;
 
-/// How long a frame may take from its first byte to its last. Nothing vouches for a header before the whole frame is there: a length
-/// that was changed on the way would else swallow all that follows, and the link would be deaf while bytes come.
+/// How long a frame may take from its first byte to its last. A header is not authenticated until the whole
+/// frame has arrived. Without this limit, a corrupted length would swallow all later frames, and the link
+/// would deliver nothing although bytes arrive.
 pub const FRAME_MAX: Duration = Duration::from_secs(30);
 
 /// A socket and what this node knows of its other end.
 pub struct Connection {
-    /// The connection's socket.
     pub fd: Fd,
-    /// What it is good for at present.
     pub stage: Stage,
-    /// Bytes that came last, or its beginning.
+    /// When bytes last arrived, or when the connection was made.
     pub heard: Instant,
-    /// What is to be sent by the receiver itself: packets of the handshake.
+    /// The handshake packets to send, which the receiver sends itself.
     pub outbox: Vec<u8>,
-    /// A send of such packets is with the driver.
+    /// Whether a send of handshake packets is in flight.
     pub sending: bool,
-    /// Whether the driver receives.
     pub receiving: Receiving,
 }
 
-/// What a connection is good for.
+/// The stage of a connection.
 pub enum Stage {
-    /// The two sides come to know each other.
-    Shaking {
+    /// The handshake is in progress.
+    Handshaking {
         /// The state of the handshake.
         handshake: Box<Handshake>,
-        /// What has come and was not looked at yet: the arithmetic belongs into a turn.
+        /// Received bytes that have not been processed. The cryptography runs in the agent's turn, not in the
+        /// completion handler.
         inbox: Vec<u8>,
         /// The handshake's deadline.
         until: Instant,
@@ -53,9 +53,9 @@ pub enum Stage {
     },
     /// The handshake has succeeded and the connection carries frames.
     Linked(Box<Linked>),
-    /// A refusal is on its way out.
+    /// A refusal is being sent before the connection is closed.
     Closing {
-        /// It is closed by then, sent or not.
+        /// When to close the connection, even if the refusal has not been sent.
         until: Instant,
     },
 }
@@ -64,32 +64,32 @@ pub enum Stage {
 pub struct Linked {
     /// The peer at the other end of the link.
     pub peer: NodeId,
-    /// Until the other agents have been told.
+    /// The link's keys, until they are handed to the other agents.
     pub keys: Option<LinkKeys>,
     /// When the link was established.
     pub since: Instant,
     /// Splits the received bytes into frames.
     assembler: Assembler,
-    /// Whole frames that wait for `open`.
+    /// Complete frames that wait for the `open` agent.
     frames: VecDeque<Bytes>,
     bytes: usize,
-    /// Since when a frame is incomplete.
+    /// When the incomplete frame began to arrive, if there is one.
     begun: Option<Instant>,
 }
 
-/// Whether the driver receives for a connection.
+/// The state of a connection's receive operation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Receiving {
     /// A receive is active.
     On,
-    /// It has been told to stop.
+    /// The receive has been asked to stop.
     Stopping,
     /// No receive is active.
     Off,
 }
 
 impl Linked {
-    /// A link of `me` that was made just now.
+    /// Creates the state of a new link from `me` to `peer`.
     pub fn new(me: NodeId, peer: NodeId, keys: LinkKeys, since: Instant) -> Linked {
         Linked {
             peer,
@@ -101,7 +101,7 @@ impl Linked {
             begun: None,
         }
     }
-    /// Takes bytes of the stream in.
+    /// Consumes received bytes, and queues the complete frames.
     pub fn take(&mut self, bytes: &[u8], now: Instant) -> Result<(), FrameError> {
         let (frames, waiting, begun) = (&mut self.frames, &mut self.bytes, &mut self.begun);
         self.assembler.push(bytes, |frame| {
@@ -113,32 +113,31 @@ impl Linked {
         self.begun = self.begun.or(Some(now)).filter(|_| is_amid_frame);
         Ok(())
     }
-    /// The oldest whole frame.
+    /// Removes the oldest complete frame.
     pub fn pop(&mut self) -> Option<Bytes> {
         let frame = self.frames.pop_front()?;
         self.bytes -= frame.len();
         Some(frame)
     }
-    /// Bytes of whole frames.
+    /// The total size of the queued frames, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
-    /// Whether the other agents have been told of it.
+    /// Whether the link has been announced to the other agents.
     pub fn is_announced(&self) -> bool {
         self.keys.is_none()
     }
 }
 
 impl Connection {
-    /// A connection that was made just now.
     pub fn new(fd: Fd, stage: Stage, now: Instant) -> Connection {
         Connection { fd, stage, heard: now, outbox: Vec::new(), sending: false, receiving: Receiving::On }
     }
-    /// Takes received bytes in; an error says why the connection is to end.
+    /// Consumes received bytes. An error gives the reason to close the connection.
     pub fn take(&mut self, bytes: &[u8], now: Instant) -> Result<(), String> {
         self.heard = now;
         match &mut self.stage {
-            Stage::Shaking { inbox, dialled, .. } => {
+            Stage::Handshaking { inbox, dialled, .. } => {
                 let limit = if dialled.is_some() { DIALLED_BYTES_MAX } else { UNAUTHENTICATED_BYTES_MAX };
                 if limit < inbox.len() + bytes.len() {
                     return Err(format!("received more than {limit} bytes during the handshake"));
@@ -150,11 +149,11 @@ impl Connection {
             Stage::Closing { .. } => Ok(()),
         }
     }
-    /// When it ends unless something happens.
+    /// When the connection times out unless it makes progress.
     pub fn deadline(&self, silence_max: Duration) -> Option<Instant> {
         match &self.stage {
-            Stage::Shaking { until, .. } | Stage::Closing { until } => Some(*until),
-            // While it is not read from, nothing can be heard.
+            Stage::Handshaking { until, .. } | Stage::Closing { until } => Some(*until),
+            // Silence means nothing while the connection is not being read.
             Stage::Linked(_) if self.receiving != Receiving::On => None,
             Stage::Linked(linked) => {
                 let (silent, endless) =
@@ -163,26 +162,26 @@ impl Connection {
             }
         }
     }
-    /// Why it ends when its deadline has come.
+    /// The reason to report when the deadline has passed.
     pub fn lateness(&self, now: Instant, silence_max: Duration) -> String {
         match &self.stage {
             Stage::Linked(_) if self.heard.after(silence_max) <= now => {
                 format!("received nothing for {silence_max:?}")
             }
             Stage::Linked(_) => format!("a frame is still incomplete after {FRAME_MAX:?}"),
-            Stage::Shaking { .. } | Stage::Closing { .. } => "timed out".into(),
+            Stage::Handshaking { .. } | Stage::Closing { .. } => "timed out".into(),
         }
     }
-    /// Whatever has not come until now could not come: this node did not listen.
-    pub fn listens_again(&mut self, now: Instant) {
+    /// Restarts the timeouts when reading resumes, because nothing could arrive while it was paused.
+    pub fn restart_timeouts(&mut self, now: Instant) {
         self.heard = now;
         if let Stage::Linked(linked) = &mut self.stage {
             linked.begun = linked.begun.map(|_| now);
         }
     }
-    /// Whether it was taken in and nobody has proved to be anyone.
+    /// Whether this is an accepted connection whose handshake is not complete.
     pub fn is_unauthenticated(&self) -> bool {
-        matches!(self.stage, Stage::Shaking { dialled: None, .. })
+        matches!(self.stage, Stage::Handshaking { dialled: None, .. })
     }
 }
 
@@ -210,7 +209,7 @@ mod tests {
         sealer.seal(Priority::Urgent).parts.concat()
     }
 
-    /// The second in which the link ends that hears `first` and then a whole frame each second.
+    /// The second in which a link times out if it receives `first` and then a complete frame every second.
     fn ends_after(first: &[u8]) -> Option<u64> {
         let mut link = link();
         link.take(first, Instant::ZERO).expect("nothing that it sees at once");
@@ -223,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_whose_frame_never_ends_is_over_although_bytes_come() {
+    fn a_link_whose_frame_never_ends_times_out_although_bytes_arrive() {
         assert_eq!(ends_after(&frame()), None);
         let mut longer = frame();
         // A bit of the length has flipped: half a megabyte more.

@@ -1,8 +1,9 @@
-//! Whether a node may join its peers with the state that it has.
+//! Rollback detection: whether a node may join its peers with the state that it has.
 //!
-//! Each node remembers the last incarnation and log position that it saw of every peer, and tells the peer in the authenticated part of
-//! the handshake. A node whose data directory never went through that state refuses the link, before it can send a vote over it, and
-//! stops. A member that does not support the group's feature level is refused too.
+//! Each node remembers the last incarnation (one run of a node) and log position that it saw of every peer,
+//! and tells the peer in the authenticated part of the handshake. A node whose data directory never went
+//! through that state refuses the link, before it can send a vote over it, and stops. A member that does not
+//! support the group's feature level is refused too.
 
 use quorate_core::base::canary::{self, Canary};
 use quorate_core::base::incarnation::History;
@@ -42,14 +43,15 @@ impl Greeting {
     }
 }
 
-/// What one shard shows the others. A shard that has lost too little to tell must not vote while another can tell, so each handshake
-/// carries and checks the evidence of all.
+/// The state that one shard shares with the node's other shards. A rollback may be detectable in only one
+/// shard, and then none of them may vote. Each handshake therefore carries and checks the evidence of all
+/// shards.
 pub(crate) struct ShardState {
     pub own: Continuity,
     pub peers: BTreeMap<NodeId, PeerCounters>,
 }
 
-/// The states of a node's shards, which are set before the first link. An only shard has none.
+/// The states of a node's shards, which are set before the first link. Empty on a node with a single shard.
 #[derive(Clone, Default)]
 pub struct Shards(pub(crate) Arc<[OnceLock<ShardState>]>);
 
@@ -59,7 +61,8 @@ impl Shards {
         Shards((0..count).map(|_| OnceLock::new()).collect())
     }
 
-    /// What each saw of `peer`. A shard that still knows an earlier holder of the position has no evidence against this one.
+    /// The incarnation and log position that each shard saw of `peer`. A shard that still tracks an earlier
+    /// member with that node id (another `generation`) has no evidence against this one, and reports zeros.
     pub(crate) fn seen(&self, peer: NodeId, generation: u64) -> Vec<(u64, u64)> {
         let seen = |shard: &OnceLock<ShardState>| {
             let counters = shard.get()?.peers.get(&peer)?;
@@ -91,7 +94,8 @@ pub struct Continuity {
 }
 
 impl Continuity {
-    /// The level that members must support. While the store replays the log, only the superblock knows it.
+    /// The feature level that members must support. While the store replays the log, only the superblock
+    /// knows it.
     pub(crate) fn level_min(&self) -> u64 {
         self.levels.in_force.get().max(self.levels.stored.get())
     }

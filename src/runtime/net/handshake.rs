@@ -34,46 +34,47 @@ use std::collections::{BTreeMap, BTreeSet};
 use thiserror::Error;
 use zeroize::Zeroizing;
 
-/// Who this node is, and whom it knows.
+/// This node's identity and keys, and the keys of its peers.
 #[derive(Clone, Debug)]
 pub struct Identity {
     /// The node's id.
     pub node: NodeId,
-    /// Which of its lives this is.
+    /// The node's incarnation, which identifies this run.
     pub incarnation: u64,
     /// The cluster that the node belongs to.
     pub cluster: ClusterId,
-    /// Of the settings that must be equal everywhere.
+    /// The fingerprint of the settings that must be equal on all nodes.
     pub fingerprint: Fingerprint,
     /// The node's static secret key.
     pub secret: SecretKey,
-    /// Another that it holds: that of an epoch to come, or of the last.
+    /// A second secret key, during a key rotation: that of a future epoch or of the previous one.
     pub other: Option<SecretKey>,
-    /// Who has refused the first: other members, and native clients.
+    /// The members and native clients that have refused `secret`, and are offered `other`.
     pub other_for: BTreeSet<NodeId>,
-    /// It wants frames hidden. If either side does, both do.
+    /// Whether this node wants frames encrypted. They are if either side wants it.
     pub encrypt: bool,
     /// The other members and their static keys.
     pub peers: BTreeMap<NodeId, PublicKey>,
 }
 
-/// The latest life in which each peer was met. A node that comes back in an earlier one runs from an older copy of its directory: it
-/// has forgotten votes and entries that others count on.
+/// The latest incarnation seen of each peer. A node that returns with an earlier one runs from an older copy
+/// of its directory, and has forgotten votes and entries that others rely on.
 pub type Incarnations = BTreeMap<NodeId, u64>;
 
 impl Identity {
-    /// The key to show to a peer.
+    /// The key with which to authenticate to `peer`.
     fn secret_for(&self, peer: NodeId) -> &SecretKey {
         self.other.as_ref().filter(|_| self.other_for.contains(&peer)).unwrap_or(&self.secret)
     }
-    /// From now on this node's key is the one that belongs to `listed`, if it holds that, for everybody.
+    /// Makes the key that matches `listed` this node's primary key, if it holds that key, and offers the
+    /// primary key to all peers again.
     pub fn take_up(&mut self, listed: PublicKey) {
         if let Some(other) = self.other.as_mut().filter(|other| other.public() == listed) {
             std::mem::swap(&mut self.secret, other);
         }
         self.other_for.clear();
     }
-    /// A peer has refused the key that it was shown: the next time it is shown the other.
+    /// Switches to the other key for `peer`, which has refused the one that it was offered.
     pub(crate) fn change_key_for(&mut self, peer: NodeId) {
         if self.other.is_some() && !self.other_for.insert(peer) {
             self.other_for.remove(&peer);
@@ -96,10 +97,10 @@ impl Identity {
     }
 }
 
-/// Why a handshake came to nothing.
+/// Why a handshake failed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum HandshakeError {
-    /// This side refused. The peer has been told in the same words.
+    /// This side refused. The peer is sent the same code and text.
     #[error("{text}")]
     Refused {
         /// The reason, as a code.
@@ -110,7 +111,7 @@ pub enum HandshakeError {
     /// The other side refused.
     #[error("the peer refused the connection: {text}")]
     RefusedByPeer {
-        /// Why; `None` for a reason of a later version.
+        /// The reason as a code, or `None` if only a later version knows the code.
         code: Option<RefusalCode>,
         /// The reason, as the peer worded it.
         text: String,
@@ -118,29 +119,29 @@ pub enum HandshakeError {
     /// The other side does not speak this protocol.
     #[error("{0}")]
     Packet(#[from] PacketError),
-    /// A packet that has no business here.
+    /// A packet arrived that is not valid at this step.
     #[error("unexpected packet during the handshake")]
     OutOfTurn,
 }
 
-/// The two sides know each other.
+/// The result of a successful handshake.
 #[derive(Debug)]
 pub struct Established {
-    /// Who the other side is.
+    /// The authenticated peer.
     pub peer: NodeId,
-    /// Which of its lives this is.
+    /// The peer's incarnation.
     pub incarnation: u64,
     /// The link's keys, for both directions.
     pub keys: LinkKeys,
-    /// What came in behind the last packet: the beginning of frames.
+    /// The bytes received after the last handshake packet, which begin the stream of frames.
     pub rest: Vec<u8>,
     /// The highest feature level that the other side supports.
     pub level: u64,
-    /// Its wall clock, if it has sent a greeting.
+    /// The peer's wall clock, if it has sent a greeting.
     pub clock: Option<Stamp>,
 }
 
-/// What a member brings to a handshake beside its identity.
+/// The additional state that a member, unlike a native client, checks in a handshake.
 pub(crate) struct Member<'a> {
     pub own: &'a Continuity,
     pub shards: &'a Shards,
@@ -148,7 +149,7 @@ pub(crate) struct Member<'a> {
     pub greeting: &'a dyn Fn(NodeId) -> Greeting,
 }
 
-/// A handshake under way.
+/// A handshake in progress.
 pub struct Handshake {
     side: Side,
     shard: u8,
@@ -160,19 +161,19 @@ pub struct Handshake {
     hello: Vec<u8>,
     theirs: Option<Hello>,
     state: State,
-    /// What has come and is no whole packet yet.
+    /// Received bytes that do not form a complete packet yet.
     inbox: Vec<u8>,
     /// The other side's greeting.
     greeting: Option<Greeting>,
-    /// The authenticated other side has shown that this node has lost durable state.
+    /// Whether the authenticated peer has shown that this node has lost durable state.
     is_contradicted: bool,
-    /// The post-quantum half, once the hellos are known.
+    /// The post-quantum key exchange, once both hellos are known.
     exchange: Option<Box<Exchange>>,
     /// Where an accepted connection comes from.
     source: Source,
     /// The key of this node that each peer has refused from that source. Without it, `Identity::other_for` chooses the key.
     refused_keys: Option<SortedMap<NodeId, PublicKey>>,
-    /// The number of hellos and Noise messages that have been taken.
+    /// The number of hellos and Noise messages received so far.
     step: u8,
 }
 
@@ -189,11 +190,11 @@ enum State {
 }
 
 impl Handshake {
-    /// Begins as the side that made the connection; `out` gets what is to be sent. `entropy` must be fresh.
+    /// Starts a handshake as the dialer, and appends the bytes to send to `out`. `entropy` must be fresh.
     pub fn dial(identity: &Identity, peer: NodeId, entropy: [u8; 32], out: &mut Vec<u8>) -> Handshake {
         Handshake::begin(identity, 0, Some(peer), entropy, out)
     }
-    /// Begins as the side that took the connection.
+    /// Starts a handshake as the acceptor.
     pub fn accept(identity: &Identity, entropy: [u8; 32]) -> Handshake {
         Handshake::begin(identity, 0, None, entropy, &mut Vec::new())
     }
@@ -234,17 +235,17 @@ impl Handshake {
     pub(crate) fn source(&self) -> Source {
         self.source
     }
-    /// How far it has come.
+    /// The handshake's progress: the number of hellos and Noise messages received.
     pub(crate) fn step(&self) -> u8 {
         self.step
     }
-    /// The key to show to `peer`.
+    /// The key with which to authenticate to `peer`.
     pub(crate) fn secret_for<'a>(&self, identity: &'a Identity, peer: NodeId) -> &'a SecretKey {
         let Some(refused) = &self.refused_keys else { return identity.secret_for(peer) };
         let is_refused = refused.get(&peer).is_some_and(|key| *key == identity.secret.public());
         identity.other.as_ref().filter(|_| is_refused).unwrap_or(&identity.secret)
     }
-    /// Who the other side is or says to be.
+    /// The peer that was dialled or that the hello names. It may not be authenticated yet.
     pub(crate) fn peer(&self) -> Option<NodeId> {
         self.dialled.or(self.theirs.map(|hello| hello.node))
     }
@@ -252,7 +253,8 @@ impl Handshake {
     pub(crate) fn is_contradicted(&self) -> bool {
         self.is_contradicted
     }
-    /// Takes bytes in. `out` gets what is to be sent, before the connection is closed when this fails.
+    /// Consumes received bytes, and appends the bytes to send to `out`. After an error, send `out` before
+    /// closing the connection.
     pub fn receive(
         &mut self,
         identity: &Identity,
@@ -262,7 +264,7 @@ impl Handshake {
     ) -> Result<Option<Established>, HandshakeError> {
         self.receive_as(identity, None, incarnations, bytes, out)
     }
-    /// The same, with the checks of a `member`.
+    /// Like `receive`, with the additional checks of a `member`.
     pub(crate) fn receive_as(
         &mut self,
         identity: &Identity,
@@ -343,7 +345,7 @@ impl Handshake {
         }
     }
 
-    /// Both hellos are known and fit: begins the cryptographic part.
+    /// Begins the cryptographic part, once both hellos are known and compatible.
     fn greet(&mut self, identity: &Identity, hello: Hello, bytes: &[u8], out: &mut Vec<u8>) {
         (self.theirs, self.step) = (Some(hello), 1);
         let bound = match self.side {
@@ -360,7 +362,8 @@ impl Handshake {
         self.state = State::Noise(noise);
     }
 
-    /// Sends the next Noise message, and before this side's first one its share.
+    /// Sends the next Noise message. With post-quantum keys, this side's key share precedes its first
+    /// message.
     fn send_noise(&mut self, noise: &mut Noise, payload: &[u8], out: &mut Vec<u8>) {
         let message = noise.write_with(payload);
         if let Some(exchange) = &mut self.exchange {
@@ -461,20 +464,20 @@ impl Handshake {
         }
         let payload = member.map(|member| (member.greeting)(theirs.node).encode()).unwrap_or_default();
         match (self.side, noise.is_finished()) {
-            // Message 2 has come.
+            // Message 2 has arrived.
             (Side::Dialer, _) => {
                 self.send_noise(&mut noise, &payload, out);
                 self.send_proof(out);
                 self.state = if is_hybrid { State::Proof(noise) } else { State::Ready(noise) };
                 Ok(None)
             }
-            // Message 1 has come.
+            // Message 1 has arrived.
             (Side::Acceptor, false) => {
                 self.send_noise(&mut noise, &payload, out);
                 self.state = State::Noise(noise);
                 Ok(None)
             }
-            // Message 3 has come.
+            // Message 3 has arrived.
             (Side::Acceptor, true) if is_hybrid => {
                 self.state = State::Proof(noise);
                 Ok(None)
@@ -507,7 +510,8 @@ impl Handshake {
         let Some(remote) = noise.remote() else { return Ok(()) };
         let claimed = self.exchange.as_ref().and_then(|exchange| exchange.claimed(remote));
         let (proved, listed) = (claimed.unwrap_or(remote), identity.peers[&them]);
-        // A fingerprint is also some X25519 key, whose secret a quantum computer could find.
+        // A post-quantum key's fingerprint is also a valid X25519 key, whose secret a quantum computer could
+        // find, so the kind of key must match too.
         if proved == listed && listed.is_post_quantum() == claimed.is_some() {
             return Ok(());
         }
@@ -569,14 +573,14 @@ fn check_level(identity: &Identity, member: Option<&Member>, hello: &Hello) -> R
     Err(refused(RefusalCode::Level, text))
 }
 
-/// Incarnations only rise.
+/// Refuses a peer whose incarnation is older than one already seen.
 fn check_incarnation(
     identity: &Identity,
     incarnations: &Incarnations,
     hello: &Hello,
 ) -> Result<(), HandshakeError> {
     let (them, incarnation) = (hello.node, hello.incarnation);
-    // A stranger's life says nothing about a member's.
+    // The incarnation of another cluster's node says nothing about a member's.
     let Some(met) =
         incarnations.get(&them).filter(|met| incarnation < **met && hello.cluster == identity.cluster)
     else {
@@ -622,7 +626,7 @@ mod tests {
     }
 
     #[test]
-    fn who_holds_two_keys_shows_the_other_to_whom_refused_the_first_and_takes_up_what_is_listed() {
+    fn a_node_offers_its_second_key_after_a_refusal_and_adopts_the_listed_key() {
         let mut holder = Identity { other: Some(secret(50)), ..identity(2) };
         let shown = |holder: &Identity, peer| holder.secret_for(NodeId(peer)).public();
         holder.change_key_for(NodeId(1));
@@ -638,7 +642,8 @@ mod tests {
         assert_eq!(shown(&holder, 3), secret(2).public(), "who is behind knows the earlier one");
         holder.take_up(secret(9).public());
         assert_eq!(shown(&holder, 3), secret(50).public(), "a key that it does not hold");
-        // A rotated key is refused by whoever lists the other, and believed by whoever lists it.
+        // A rotated key is refused by a node that lists the old key, and accepted by one that lists the new
+        // key.
         let (rotated, mut lister) = (Identity { secret: secret(50), ..identity(2) }, identity(1));
         assert!(matches!(
             run(&rotated, &lister, usize::MAX),
@@ -650,7 +655,8 @@ mod tests {
 
     type Ended = Result<Established, HandshakeError>;
 
-    /// Carries bytes between two sides, in pieces of `step`, until both have ended; says how each ended.
+    /// Carries bytes between two sides, `step` bytes at a time, until both have finished. Returns each side's
+    /// outcome.
     pub(super) fn run(dialer: &Identity, acceptor: &Identity, step: usize) -> (Option<Ended>, Option<Ended>) {
         let (mut to_acceptor, mut to_dialer) = (Vec::new(), Vec::new());
         let mut dialing = Handshake::dial(dialer, NodeId(1), [1; 32], &mut to_acceptor);
@@ -670,7 +676,7 @@ mod tests {
         (dialed, accepted)
     }
 
-    /// How a handshake ends that the acceptor or the dialer refuses: the code, and the sentence that both sides have seen.
+    /// Runs a handshake that one side refuses. Returns the code and the text that both sides have seen.
     pub(super) fn refusal(dialer: &Identity, acceptor: &Identity) -> (RefusalCode, String) {
         let (dialed, accepted) = run(dialer, acceptor, usize::MAX);
         let ends = (dialed.expect("it ended").map(|_| ()), accepted.expect("it ended").map(|_| ()));
@@ -690,7 +696,7 @@ mod tests {
     }
 
     #[test]
-    fn members_come_to_know_each_other_however_the_bytes_are_cut() {
+    fn the_handshake_succeeds_however_the_bytes_are_split() {
         for step in [1, 7, 100, usize::MAX] {
             let (dialed, accepted) = run(&identity(2), &identity(1), step);
             let dialed = dialed.expect("it ended").expect("it is a member");
@@ -703,7 +709,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_hidden_when_either_side_wants_it() {
+    fn frames_are_encrypted_when_either_side_wants_it() {
         for (dialer, acceptor) in [(true, false), (false, true)] {
             let dialer = Identity { encrypt: dialer, ..identity(2) };
             let acceptor = Identity { encrypt: acceptor, ..identity(1) };
@@ -752,7 +758,7 @@ mod tests {
         assert_eq!(refusal(&unknown, &identity(1)).0, RefusalCode::UnknownNode);
         let (code, text) = refusal(&identity(2), &identity(3));
         assert_eq!(code, RefusalCode::Direction, "{text}");
-        // Node 3 dials the address of node 1 and meets node 2.
+        // Node 3 dials the address of node 1 and reaches node 2.
         let (code, text) = refusal(&identity(3), &identity(2));
         assert_eq!(code, RefusalCode::UnknownNode);
         assert!(text.contains("expected node 1 but reached node 2"), "{text}");
@@ -834,7 +840,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_comes_back_from_an_earlier_life_is_refused() {
+    fn a_node_with_an_older_incarnation_is_refused() {
         let acceptor = identity(1);
         let ended = |met: u64| {
             let (mut hello, mut out) = (Vec::new(), Vec::new());
@@ -860,7 +866,7 @@ mod tests {
         accepting
             .receive(&acceptor, &Incarnations::new(), &std::mem::take(&mut to_acceptor), &mut to_dialer)
             .expect("a good hello");
-        // Somebody takes the wish for secrecy out of the acceptor's hello.
+        // Clear the request for encryption in the acceptor's hello, in transit.
         let place = 8 + 56;
         assert_eq!(u64::from(to_dialer[place]) & !CAPABILITY_AES, CAPABILITY_ENCRYPT | CAPABILITY_ENVELOPE);
         to_dialer[place] ^= CAPABILITY_ENCRYPT as u8;
@@ -880,7 +886,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
 
-        /// Whatever an enemy says instead of the dialer, at any turn: no panic, no link.
+        /// Arbitrary bytes in place of the dialer's, at any step, cause neither a panic nor a link.
         #[test]
         fn any_bytes_at_any_turn_are_survived(
             bytes in prop::collection::vec(any::<u8>(), 1..300), kind in 0..6u8, turns in 0..3usize,

@@ -1,19 +1,21 @@
-//! The send queue of one link. It has two priorities (lanes), and urgent frames always go first.
+//! The send queue of one link. It has two priorities, and urgent frames always go first.
 //!
 //! A link's frames share one stream, so an urgent frame must wait for the send in progress, but for nothing
-//! else. The size of one send is therefore bounded. The queue drops nothing, because `seal` bounds its input.
+//! else. The size of one send is therefore bounded. The queue drops nothing, because the `seal` agent bounds
+//! its input.
 
 use bytes::Bytes;
 use quorate_core::wire::frame::Priority;
 use quorate_core::wire::sealer::Sealed;
 use std::collections::VecDeque;
 
-/// Bytes that one send takes, unless a single frame is longer.
+/// The maximum size of one send in bytes, unless a single frame is longer.
 pub const SEND_BYTES_AIM: usize = 256 << 10;
-/// Pieces that one send takes, unless a single frame has more: what the kernel takes in one call.
+/// The maximum number of parts in one send, unless a single frame has more. It is what the kernel accepts in
+/// one call.
 pub const SEND_PARTS_AIM: usize = 1024;
 
-/// The frames of one link.
+/// The frames that wait to be sent on one link.
 #[derive(Default)]
 pub struct Queue {
     queues: [VecDeque<Sealed>; 2],
@@ -21,20 +23,20 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// Adds a frame at its lane's end.
+    /// Appends a frame to the queue of its priority.
     pub fn push(&mut self, priority: Priority, frame: Sealed) {
         self.bytes += frame.bytes;
         self.queues[priority as usize].push_back(frame);
     }
-    /// Bytes of all frames.
+    /// The total size of the queued frames, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
-    /// Whether nothing waits.
     pub fn is_empty(&self) -> bool {
         self.queues.iter().all(VecDeque::is_empty)
     }
-    /// Moves what the next send takes to `parts`; says how many bytes that are. At least one frame, if there is any.
+    /// Moves the frames for the next send to `parts`, and returns their size in bytes. Takes at least one
+    /// frame if there is any.
     pub fn take(&mut self, parts: &mut Vec<Bytes>) -> usize {
         let mut taken = 0;
         for queue in &mut self.queues {
@@ -67,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn urgent_frames_wait_for_one_send_only_and_each_lane_keeps_its_order() {
+    fn urgent_frames_wait_for_one_send_only_and_each_priority_keeps_its_order() {
         let mut queue = Queue::default();
         for bytes in [200 << 10, 100 << 10, 101 << 10] {
             queue.push(Priority::Bulk, frame(bytes, 1));
@@ -83,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_longer_than_a_send_goes_alone_and_many_pieces_are_spread_over_sends() {
+    fn an_oversized_frame_is_sent_alone_and_many_parts_are_spread_over_sends() {
         let mut queue = Queue::default();
         queue.push(Priority::Bulk, frame(SEND_BYTES_AIM * 2, 1));
         (0..3).for_each(|_| queue.push(Priority::Bulk, frame(1000, 500)));

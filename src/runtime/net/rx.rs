@@ -1,11 +1,11 @@
-//! [`Rx`]: dials and accepts connections, runs handshakes, receives frames, and announces links to the other
-//! agents.
+//! [`Rx`]: the agent that dials and accepts connections, runs handshakes, receives frames, and announces links (authenticated connections) to the other agents.
 //!
 //! In each pair of nodes the one with the higher id dials, so there is one connection per pair and no tie to
 //! break. A newly authenticated connection replaces an older one to the same peer, because the peer may have
 //! noticed the loss of the old one before this node.
 //!
-//! `open`, `seal` and `tx` see a link's events in the same order: up, frames, down. The socket is closed only
+//! The agents `open` (which verifies incoming frames), `seal` (which authenticates outgoing ones) and `tx`
+//! (which sends them) see a link's events in the same order: up, frames, down. The socket is closed only
 //! after `tx` has been told, so nothing is sent on a descriptor that has been reused. An agent that finds a
 //! link unusable reports it through a shared counter.
 
@@ -39,36 +39,38 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::time::Duration;
 
-/// Connections whose other end has not proved to be anyone. A further one displaces one of them (`unauthenticated`).
+/// The maximum number of unauthenticated connections. A further one displaces one of them
+/// (`unauthenticated`).
 const UNAUTHENTICATED_MAX: usize = 64;
-/// Handshakes that one turn moves on: each costs up to a quarter of a millisecond of arithmetic.
+/// The maximum number of handshakes that one turn advances. Each costs up to a quarter of a millisecond of
+/// cryptography.
 const TURN_HANDSHAKES_MAX: usize = 4;
-/// Frames of one link that one turn hands on.
+/// The maximum number of frames per link that one turn passes on.
 const TURN_FRAMES_MAX: usize = 64;
-/// How long a refusal may take to leave.
-const FAREWELL: Duration = Duration::from_secs(1);
-/// Accepting goes on after this long when it failed.
+/// How long a connection stays open to send a refusal.
+const REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause before accepting again after an accept has failed.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Why a peer has no link for a while.
+/// The reason that is reported while a peer is blocked.
 const BLOCKED: &str = "the peer flooded this node and is blocked for a few seconds";
 
-/// What an operator may choose.
+/// The configurable network settings.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// `host:port`, or a path; none for who only dials.
+    /// The address to listen on: `host:port` or a socket path. `None` for a node that only dials.
     pub listen: Option<String>,
     /// First pause before dialling again.
     pub reconnect_min: Duration,
     /// Longest pause before dialling again.
     pub reconnect_max: Duration,
-    /// A handshake that takes longer ends.
+    /// The timeout of a handshake.
     pub handshake_max: Duration,
-    /// A link over which nothing came for this long ends: several keep-alives of the peer.
+    /// A link on which nothing arrives for this long is closed. It spans several of the peer's keep-alives.
     pub silence_max: Duration,
 }
 
-/// A peer as this node reaches it.
+/// A peer's address and shared counters.
 #[derive(Clone, Debug)]
 pub struct PeerAddress {
     /// `host:port`, or a path.
@@ -77,7 +79,7 @@ pub struct PeerAddress {
     pub peer_counters: PeerCounters,
 }
 
-/// Whom the receiver tells what.
+/// The rings to the other agents.
 pub struct Rings {
     /// Carries received frames and link changes to `open`.
     pub open: Producer<Incoming>,
@@ -85,11 +87,11 @@ pub struct Rings {
     pub seal: Producer<SealLink>,
     /// Carries link changes to `tx`.
     pub tx: Producer<SendLink>,
-    /// What operators want to hear. Full: dropped and counted.
+    /// Carries link events for operators. When it is full, events are dropped and counted.
     pub events: Producer<LinkEvent>,
 }
 
-/// Makes and takes connections, and receives.
+/// The agent that makes and accepts connections, and receives frames.
 pub struct Rx {
     settings: Settings,
     identity: Identity,
@@ -101,32 +103,33 @@ pub struct Rx {
     load: turn::Waiting,
     slot: u8,
     listener: Option<Fd>,
-    /// Of a node with several shards.
+    /// The listening port that the shards share, on a node with several shards.
     port: Option<SharedPort>,
-    /// Accepting ended and goes on then.
+    /// When to accept again, after an accept has ended.
     accept_at: Option<Instant>,
-    /// By a number that rises and is the link's id too. Oldest first.
+    /// The connections by id, oldest first. Ids increase, and a link has the id of its connection.
     connections: SortedMap<u64, Connection>,
     last_connection: u64,
     peers: SortedMap<NodeId, Peer>,
-    /// Connections whose handshake has something to look at.
-    shaking: VecDeque<u64>,
-    /// Links that have brought frames which were not handed on yet: in most turns few of them, and to look at each costs a cache miss.
+    /// The connections whose handshake has unprocessed bytes.
+    handshaking: VecDeque<u64>,
+    /// The links that have frames to pass on. In most turns they are few, and checking every link would cost
+    /// a cache miss each.
     waiting: Vec<u64>,
     announcements: VecDeque<Announcement>,
-    /// No deadline is before it.
+    /// A lower bound on all of this agent's deadlines.
     due: Instant,
-    /// The last reason for which a stranger was turned away.
+    /// The last reason for which an unauthenticated connection was refused.
     last_refusal: String,
     refused_keys: unauthenticated::RefusedKeys,
     /// Tracks the current membership, in a group whose members can change.
     following: Option<Following>,
-    /// Of a member; a native client has none.
+    /// The state for rollback detection. A native client has none.
     continuity: Option<Continuity>,
     shards: Shards,
     /// Whether a group of the node tolerates Byzantine members now, although group 1 may not.
     has_byzantine_group: Box<dyn Fn() -> bool + Send>,
-    /// The address to dial in place of a peer's own.
+    /// Gives the address to dial in place of a peer's configured one.
     redirects: Redirect,
     notice: Option<RefusalNotice>,
     alternatives: addresses::Alternatives,
@@ -142,17 +145,18 @@ pub struct Rx {
 struct Peer {
     address: String,
     peer_counters: PeerCounters,
-    /// This node makes the connection.
+    /// Whether this node is the one that dials.
     dials: bool,
     dialling: bool,
-    /// When to dial. Running while there is neither a connection nor an attempt, for peers that this node dials.
+    /// When to dial next. Set for a peer that this node dials, while there is neither a connection nor an
+    /// attempt.
     dial_at: Option<Instant>,
     backoff: Backoff,
-    /// Its link, or the connection that was dialled to become one.
+    /// The id of the peer's link, or of the dialled connection that is still in its handshake.
     connection: Option<u64>,
-    /// The last reason for which there was no link; told once.
+    /// The last reason for which the link could not be established. A repeated reason is reported only once.
     refused: String,
-    /// Where its last link came from.
+    /// The source of the peer's last link.
     source: Source,
 }
 
@@ -173,8 +177,8 @@ impl Peer {
     fn blocked_until(&self) -> Instant {
         Instant(self.peer_counters.blocked_until.get())
     }
-    /// Its link, if another agent has found that it is beyond use, and why.
-    fn beyond_use(&self, now: Instant) -> Option<(u64, &'static str)> {
+    /// The id of the peer's link and the reason, if another agent has found the link unusable.
+    fn unusable_link(&self, now: Instant) -> Option<(u64, &'static str)> {
         let id = self.connection?;
         if self.peer_counters.refused.get() == id {
             Some((id, "received a frame that is unauthenticated, out of order or malformed"))
@@ -188,35 +192,35 @@ impl Peer {
     }
 }
 
-/// What waits for room in the rings; each keeps its place in the order.
+/// A link event or frame that waits for space in the rings. They are delivered in order.
 enum Announcement {
     Up { peer: NodeId, link: LinkId },
     Frame { peer: NodeId, link: LinkId, frame: Bytes },
     Down { peer: NodeId, link: LinkId, fd: Fd },
 }
 
-/// What has been done so far.
+/// The receiver's counters for metrics.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
 pub struct Counters {
     /// Peer links established.
     pub links: u64,
     /// Peer links closed.
     pub ended: u64,
-    /// Connections taken in.
+    /// Connections accepted.
     pub accepted: u64,
     /// Attempts to connect.
     pub dialled: u64,
-    /// Handshakes that came to nothing, on either side.
+    /// Handshakes that failed, on either side.
     pub refused: u64,
-    /// Strangers hung up on because too many of them were there.
+    /// Unauthenticated connections closed because there were too many.
     pub evicted: u64,
     /// Bytes received over links.
     pub bytes: u64,
-    /// Whole frames handed on.
+    /// Complete frames passed on.
     pub frames: u64,
-    /// Times that a link was not read from because its frames waited.
+    /// Times that reading from a link was paused because too many of its frames were waiting.
     pub held_back: u64,
-    /// Events that nobody took.
+    /// Link events dropped because their ring was full.
     pub events_dropped: u64,
 }
 
@@ -230,7 +234,7 @@ enum Kind {
 }
 
 impl Rx {
-    /// An agent that reaches `peers`, which must be those of `identity`.
+    /// Creates the agent. `peers` must have the same ids as `identity.peers`.
     pub fn new(
         settings: Settings,
         identity: Identity,
@@ -256,7 +260,7 @@ impl Rx {
             connections: SortedMap::new(),
             last_connection: 0,
             peers,
-            shaking: VecDeque::new(),
+            handshaking: VecDeque::new(),
             waiting: Vec::new(),
             announcements: VecDeque::new(),
             due: Instant::ZERO,
@@ -276,7 +280,8 @@ impl Rx {
             counters: Counters::default(),
         }
     }
-    /// Checks in every handshake that this member has lost nothing, and that the peer supports the feature level.
+    /// Checks in every handshake that this member has lost no durable state, and that the peer supports the
+    /// feature level.
     pub fn checking(mut self, continuity: Continuity) -> Rx {
         self.continuity = Some(continuity);
         self
@@ -286,7 +291,8 @@ impl Rx {
     pub fn distrusting(self, has_byzantine_group: impl Fn() -> bool + Send + 'static) -> Rx {
         Rx { has_byzantine_group: Box::new(has_byzantine_group), ..self }
     }
-    /// The same for addresses that are not known yet.
+    /// Dials the address that `redirects` gives for a peer's address, including addresses that become known
+    /// later.
     #[must_use]
     pub fn redirecting(self, redirects: Redirect) -> Rx {
         Rx { redirects, ..self }
@@ -296,7 +302,6 @@ impl Rx {
     pub fn refusing_with(self, notice: Option<RefusalNotice>) -> Rx {
         Rx { notice, ..self }
     }
-    /// What has been done so far.
     pub fn counters(&self) -> Counters {
         self.counters
     }
@@ -364,8 +369,9 @@ impl Agent for Rx {
         }
     }
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
-        let mut done = self.follow_membership(driver) + self.take_passed(driver) + self.shake_hands(driver);
-        done += self.heed_level(driver) + self.poll_peer_counters(driver) + self.tick(driver);
+        let mut done =
+            self.follow_membership(driver) + self.take_passed(driver) + self.advance_handshakes(driver);
+        done += self.close_outdated_links(driver) + self.poll_peer_counters(driver) + self.tick(driver);
         done += self.announce(driver);
         if self.announcements.is_empty() {
             done += self.hand_over(driver);
@@ -421,7 +427,7 @@ impl Metered for Rx {
     }
 }
 
-/// Gives the address to dial in place of a peer's own.
+/// Gives the address to dial in place of a peer's configured one.
 pub type Redirect = Box<dyn Fn(&str) -> Option<String> + Send>;
 /// Appends bytes to the refusal of a node that is not a member, given this node's key.
 pub type RefusalNotice = Box<dyn FnMut(&quorate_core::crypto::SecretKey, &mut Vec<u8>) + Send>;

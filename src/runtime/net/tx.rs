@@ -11,15 +11,16 @@ use quorate_core::wire::hop::{LinkId, PeerCounters, SealedFrame, SendLink};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Sends frames. A link over which nothing can be sent is given up: its number `stalled` tells the receiver.
+/// The agent that sends frames to peers. If a send fails or stalls, it gives the link up and sets the peer's
+/// shared counter `stalled`, which tells the receiver (`rx`) to close the link.
 pub struct Tx {
     /// A send that takes longer than this ends its link.
     stall_max: Duration,
     frames: Consumer<SealedFrame>,
     links: Consumer<SendLink>,
-    /// What flows back, for everybody to whom there may ever be a link.
+    /// The counters shared with the other agents, for every possible peer.
     peer_counters: BTreeMap<NodeId, PeerCounters>,
-    /// To whom there is a link, or was.
+    /// The peers that have or once had a link.
     peers: SortedMap<NodeId, Peer>,
     slot: u8,
     counters: Counters,
@@ -29,7 +30,7 @@ pub struct Tx {
 struct Peer {
     peer_counters: PeerCounters,
     link: Option<Link>,
-    /// Empty vectors, for their capacity: one is with the driver at most.
+    /// An empty vector, kept to reuse its capacity. The driver holds at most one such vector per peer.
     spare: Vec<Bytes>,
 }
 
@@ -38,7 +39,7 @@ struct Link {
     fd: Fd,
     queue: Queue,
     sending: Option<Sending>,
-    /// Nothing more is sent: the receiver has been told and will close it.
+    /// Set once sending has stopped. The receiver (`rx`) has been told and will close the link.
     given_up: bool,
 }
 
@@ -48,23 +49,22 @@ struct Sending {
     since: Instant,
 }
 
-/// What has been done so far.
 #[derive(Clone, Copy, Default, Debug, PartialEq, Eq)]
 pub(crate) struct Counters {
     /// Sends handed to the driver.
     pub sends: u64,
-    /// Frames taken in.
+    /// Frames queued for sending.
     pub frames: u64,
     /// Bytes sent to peers.
     pub bytes: u64,
     /// Bytes discarded because their link closed.
     pub discarded_bytes: u64,
-    /// Sends that failed, and links given up because one took too long.
+    /// Sends that failed or took longer than `stall_max`.
     pub failures: u64,
 }
 
 impl Tx {
-    /// An agent between `seal` and the network.
+    /// Creates the agent. `frames` comes from the `seal` agent, and `links` reports which links are up.
     pub fn new(
         stall_max: Duration,
         frames: Consumer<SealedFrame>,
@@ -110,7 +110,7 @@ impl Tx {
                     link.queue.push(frame.priority, frame.sealed);
                     self.counters.frames += 1;
                 }
-                // Its keys have gone with its link.
+                // The frame was authenticated with the keys of a link that is gone.
                 _ => {
                     self.peer_counters[&frame.peer].left.add(frame.sealed.bytes as u64);
                     self.counters.discarded_bytes += frame.sealed.bytes as u64;
@@ -147,7 +147,7 @@ impl Tx {
 }
 
 impl Peer {
-    /// Forgets the link and what waits for it; says how many bytes that were.
+    /// Drops the link and its unsent frames. Returns the number of bytes dropped.
     fn drop_link(&mut self) -> u64 {
         let Some(link) = self.link.take() else { return 0 };
         let bytes = link.queue.bytes() + link.sending.map_or(0, |sending| sending.bytes);
@@ -162,7 +162,7 @@ impl Peer {
     }
 }
 
-/// Peer and link in one word, so that a completion of an older link is told apart.
+/// Packs the peer and the link id into one token, so that a completion for an older link can be recognized.
 fn token_value(peer: NodeId, link: LinkId) -> u64 {
     u64::from(peer.0) | link.0 << 8
 }
@@ -185,7 +185,7 @@ impl Agent for Tx {
                 parts.clear();
                 peer.spare = parts;
                 self.counters.bytes += bytes as u64;
-                // The bytes of an older link were counted when it went.
+                // The bytes of an older link were counted when that link was dropped.
                 if let Some(sending) = current.and_then(|link| link.sending.take()) {
                     peer.peer_counters.left.add(sending.bytes as u64);
                 }
@@ -198,7 +198,7 @@ impl Agent for Tx {
         }
     }
     fn work(&mut self, driver: &mut dyn Driver) -> usize {
-        // Links first: nothing may be sent over one that is about to be closed.
+        // Link changes come first, so that nothing is sent over a link that is about to be closed.
         self.take_links() + self.take_frames() + self.send(driver)
     }
     fn deadline(&self) -> Option<Instant> {

@@ -1,5 +1,6 @@
-//! AES-GCM for TLS 1.3 records, from ring. With many connections a key has left the cache between two records. AWS-LC keeps its keys
-//! behind pointers, so the misses follow each other; ring's are in place and can be prefetched.
+//! AES-GCM for TLS 1.3 records, implemented with the `ring` crate. With many connections, a key is evicted
+//! from the CPU cache between two records. AWS-LC keeps its keys behind pointers, which causes a chain of
+//! cache misses. The keys of `ring` are stored inline and can be prefetched.
 
 use super::prefetch;
 use quorate_core::crypto::aead::ExpandedKey;

@@ -1,4 +1,4 @@
-//! [`Authority`]: a small CA that issues and revokes the certificates of one cluster. All its keys are ECDSA P-256, which every client knows.
+//! [`Authority`]: a small CA that issues and revokes the certificates of one cluster. All its keys are ECDSA P-256, which every client supports.
 
 use super::TlsError;
 use super::files::{self, Certificate};
@@ -23,13 +23,13 @@ const BACKDATE: Duration = Duration::DAY;
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     certificate: Certificate,
-    /// Its key identifier, which revocation lists repeat.
+    /// The CA's key identifier, which its revocation lists repeat.
     key_id: Vec<u8>,
-    /// Its own certificate and those above it, as far as they are known.
+    /// The CA's certificate, followed by those of its known issuers.
     chain: Vec<CertificateDer<'static>>,
 }
 
-/// Whom a certificate is for.
+/// The subject of a certificate to issue.
 #[derive(Clone, Debug)]
 pub struct Subject {
     /// The common name.
@@ -47,9 +47,7 @@ impl Subject {
 
 /// A certificate and its key, as PEM.
 pub struct Issued {
-    /// The certificate.
     pub certificate: String,
-    /// The private key.
     pub key: Zeroizing<String>,
 }
 
@@ -164,7 +162,7 @@ impl Authority {
             between,
             UnixTime::since_unix_epoch(std::time::Duration::from_secs(at as u64)),
         ) {
-            // A CA for servers only is good enough for a node.
+            // A CA that is restricted to server certificates is good enough for a node.
             Ok(_)
             | Err(rustls::Error::InvalidCertificate(rustls::CertificateError::InvalidPurposeContext {
                 ..

@@ -1,4 +1,4 @@
-//! [`Connection`]: the TLS state of one socket. It turns ciphertext into plaintext and back, and does no I/O.
+//! [`Connection`]: the TLS state of one socket. It turns ciphertext into plaintext and back, and does no I/O. The "user" is the agent above the TLS layer, which sees only plaintext.
 
 use super::records::{Records, Session, Task};
 use super::{Certificate, describe};
@@ -6,7 +6,7 @@ use crate::io::{Fd, Token};
 use bytes::Bytes;
 use std::io;
 
-/// Shorter parts of a send are joined, so that they share records.
+/// Parts of a send that are shorter than this are concatenated, so that they share TLS records.
 const OWN_RECORD_BYTES: usize = 16 << 10;
 
 pub(super) struct Connection {
@@ -16,7 +16,7 @@ pub(super) struct Connection {
     pub phase: Phase,
     session: Session,
     pub records: Records,
-    /// Handshake bytes that wait for their turn.
+    /// Received handshake bytes that have not been processed yet.
     pub input: Vec<u8>,
     /// Whether any byte has arrived.
     pub has_input: bool,
@@ -33,10 +33,10 @@ pub(super) struct Connection {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Phase {
-    /// The user does not know the socket yet.
+    /// The user has not been given the socket yet.
     Handshake,
     Open,
-    /// The user does not know it any more. It is closed when its last record is sent.
+    /// The user no longer has the socket. It is closed once its last record is sent.
     Closing,
 }
 
@@ -73,7 +73,7 @@ impl Connection {
             receive: Receive::Idle,
             is_sending: false,
         };
-        // Fetches a client's hello.
+        // For a client session, this produces the ClientHello.
         connection.decrypt(&[]);
         connection
     }
@@ -91,7 +91,8 @@ impl Connection {
         if self.end.is_none() {
             self.end = match self.records.run(&mut self.session, Task::Decrypt(bytes)) {
                 Ok(()) => self.records.has_peer_closed.then_some(Ok(())),
-                // The description is advice for clients, and would hide the cause from `certificate_refusal`.
+                // `describe` adds advice meant for clients, and would hide the cause from
+                // `certificate_refusal`.
                 Err(error) if matches!(self.session, Session::Server(_)) => Some(Err(error)),
                 Err(error) => Some(Err(describe(error))),
             };
@@ -109,7 +110,7 @@ impl Connection {
     }
 
     pub fn notify_close(&mut self) {
-        // A session that has failed is closed without it.
+        // A session that has failed is closed without a close_notify alert.
         _ = self.records.run(&mut self.session, Task::NotifyClose);
     }
 

@@ -12,7 +12,7 @@ use std::io::{self, Read, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// Whom a client trusts, and what it presents.
+/// The CAs that a client trusts, and the certificate that it presents.
 #[derive(Clone, Default, Debug)]
 pub struct Trust {
     /// The CAs of the servers; `None` for the system's.
@@ -26,7 +26,7 @@ pub struct Trust {
 }
 
 impl Trust {
-    /// For calls to admin endpoints by whoever has a node's configuration.
+    /// The settings for calling admin endpoints, taken from a node's TLS configuration.
     pub fn of(tls: &Tls, post_quantum: bool) -> Trust {
         let identity = (tls.cert_file.clone(), tls.key_file.clone());
         Trust {
@@ -67,7 +67,7 @@ pub fn system_roots() -> Vec<CertificateDer<'static>> {
 pub struct Connector(Arc<ClientConfig>);
 
 impl Connector {
-    /// Reads the files.
+    /// Creates a connector from the files that `trust` names.
     pub fn new(trust: &Trust) -> Result<Connector, TlsError> {
         let provider = provider(trust.post_quantum);
         let builder = ClientConfig::builder_with_provider(provider.clone())
@@ -123,13 +123,14 @@ pub(super) fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
 }
 
-/// Adds the cure to an error of rustls, and gives it the kind `InvalidData`. Other errors stay as they are.
+/// Adds the remedy to a rustls error, and gives it the kind `InvalidData`. Other errors are returned
+/// unchanged.
 pub(crate) fn describe(error: io::Error) -> io::Error {
     use rustls::Error::{AlertReceived, InvalidCertificate, InvalidMessage, PeerIncompatible};
     let Some(cause) = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) else {
         return error;
     };
-    let cure = match cause {
+    let remedy = match cause {
         InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
             "pass the cluster's ca.crt with --cacert"
         }
@@ -147,5 +148,5 @@ pub(crate) fn describe(error: io::Error) -> io::Error {
         AlertReceived(_) => "pass a valid client certificate with --cert and --key",
         _ => "connect again",
     };
-    io::Error::new(io::ErrorKind::InvalidData, format!("TLS failed: {cause}; {cure}"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("TLS failed: {cause}; {remedy}"))
 }

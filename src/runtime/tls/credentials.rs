@@ -16,19 +16,20 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 use zeroize::Zeroizing;
 
-/// rustls has no words for this error, which every certificate of a plain `openssl req -x509` gets.
+/// Replaces rustls's unreadable text for this error, which every certificate made by a plain
+/// `openssl req -x509` causes.
 const IS_CA: &str = "it is marked as a CA, and needs basicConstraints=CA:FALSE";
 
-/// What a node serves TLS with. All clones are the same state.
+/// The certificate, key and trust anchors that a node serves TLS with. Clones share one state.
 #[derive(Clone)]
 pub struct Credentials {
     settings: Arc<Tls>,
     post_quantum: bool,
     loaded: Latest<Loaded>,
-    /// Held while the files are read or written, so that a reload sees no half of a renewal.
+    /// Held while the files are read or written, so that a reload never sees a half-finished renewal.
     files: Arc<Mutex<()>>,
     pub(super) reloads: SharedCounter,
-    /// 1 while the files differ from what is served, because they cannot be used.
+    /// 1 while the files have changed but cannot be used, so that the previous credentials are still served.
     is_stale: SharedCounter,
 }
 
@@ -39,12 +40,12 @@ struct Loaded {
     revoked: files::Revoked,
     connector: Connector,
     certificate: Certificate,
-    /// Of the files from which this was built.
+    /// The digest of the files from which this was built.
     digest: blake3::Hash,
 }
 
 impl Credentials {
-    /// Reads the files.
+    /// Loads the files that `settings` names.
     pub fn load(settings: &Tls, post_quantum: bool) -> Result<Credentials, TlsError> {
         Ok(Credentials {
             loaded: Latest::new(Loaded::read(settings, post_quantum)?),
@@ -72,7 +73,7 @@ impl Credentials {
     pub(super) fn for_clients(&self) -> Arc<ServerConfig> {
         self.loaded.latest().clients.clone()
     }
-    /// Whether the current lists revoke any certificate of a chain.
+    /// Whether the current revocation lists revoke any certificate of a chain.
     pub fn revokes(&self, chain: &[CertificateDer<'_>]) -> bool {
         let revoked = &self.loaded.latest().revoked;
         !revoked.is_empty()
@@ -82,15 +83,15 @@ impl Credentials {
                 .any(|it| revoked.contains(&(it.issuer, it.serial)))
     }
 
-    /// For the next connection to the admin endpoint.
+    /// The server configuration for the next connection to the admin endpoint.
     pub fn for_admin(&self) -> Arc<ServerConfig> {
         self.loaded.latest().admin.clone()
     }
-    /// The same on a blocking stream. The handshake runs with the first read.
+    /// Accepts an admin connection on a blocking stream. The handshake runs with the first read.
     pub fn accept_admin<S: Read + Write>(&self, stream: S) -> io::Result<StreamOwned<ServerConnection, S>> {
         Ok(StreamOwned::new(ServerConnection::new(self.for_admin()).map_err(io::Error::other)?, stream))
     }
-    /// For calls to the admin endpoints of other nodes.
+    /// The connector for calls to the admin endpoints of other nodes.
     pub fn connector(&self) -> Connector {
         self.loaded.latest().connector.clone()
     }
@@ -121,7 +122,8 @@ impl Credentials {
         Ok(next.public_key_pem())
     }
 
-    /// The second step: installs a certificate for that key, and deletes the old key. A trusted CA must have issued it for the same hosts.
+    /// The second step of a renewal: installs a certificate for the new key, and deletes the old key. A
+    /// trusted CA must have issued the certificate for the same hosts as the current one.
     pub fn finish_renewal(&self, pem: &str) -> Result<(), TlsError> {
         let (lock, Tls { cert_file, key_file, .. }) = (self.lock(), &*self.settings);
         let refused = |why: String| TlsError(format!("the new certificate was refused: {why}"));
@@ -139,10 +141,11 @@ impl Credentials {
         self.reload().map(drop)
     }
 
-    /// Checks the certificate file as a node would that calls this node's admin endpoint at `address`.
+    /// Checks this node's certificate file as another node would when it calls the admin endpoint at
+    /// `address`.
     pub fn verify_own(&self, address: &str) -> Result<(), TlsError> {
         let file = &self.settings.cert_file;
-        let cure = "other nodes and `quorate ctl` would refuse it; replace it, or correct tls.ca_file";
+        let remedy = "other nodes and `quorate ctl` would refuse it; replace it, or correct tls.ca_file";
         let (chain, admin) = (files::certificates(file)?, self.loaded.latest().admin_verifier.clone());
         if admin.offer_client_auth()
             && let Err(why) = admin.verify_client_cert(&chain[0], &chain[1..], UnixTime::now())
@@ -154,7 +157,7 @@ impl Credentials {
                 ),
             ));
         }
-        self.verify(&chain, host_of(address)).map_err(|why| files::invalid(file, format!("{why}; {cure}")))
+        self.verify(&chain, host_of(address)).map_err(|why| files::invalid(file, format!("{why}; {remedy}")))
     }
 
     fn verify(&self, chain: &[CertificateDer<'_>], host: &str) -> Result<(), String> {
@@ -180,7 +183,7 @@ impl Credentials {
 
 impl Loaded {
     fn read(settings: &Tls, post_quantum: bool) -> Result<Loaded, TlsError> {
-        // First, so that a file that changes from here on is read again.
+        // Compute the digest first, so that a file that changes during the reads below is reloaded later.
         let digest = digest(settings);
         let Tls { cert_file, key_file, ca_file, client_ca_file, crl_file, .. } = settings;
         let (provider, chain) = (provider(post_quantum), files::certificates(cert_file)?);
@@ -225,7 +228,8 @@ impl Loaded {
     }
 }
 
-/// Changes when any of the files does. Contents are compared, because mounts and copies do not keep times reliably.
+/// A digest of all TLS files. It covers their contents, because mounts and copies do not preserve
+/// modification times reliably.
 fn digest(settings: &Tls) -> blake3::Hash {
     let Tls { cert_file, key_file, ca_file, client_ca_file, crl_file, .. } = settings;
     let mut hasher = blake3::Hasher::new();

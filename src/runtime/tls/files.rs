@@ -1,4 +1,4 @@
-//! Reads and replaces PEM files. Errors name the file and the cure.
+//! Reads and replaces PEM files. Errors name the file and the remedy.
 
 use super::TlsError;
 use crate::config::text_file;
@@ -13,10 +13,10 @@ use std::path::Path;
 use x509_parser::extensions::GeneralName;
 use zeroize::Zeroizing;
 
-/// A bundle of all public CAs has about 250 KiB.
+/// The size limit of a PEM file. A bundle of all public CAs has about 250 KiB.
 const PEM_BYTES_MAX: u64 = 8 << 20;
 
-/// What a certificate says. Nothing in it is verified.
+/// The parsed fields of a certificate. None of them is verified.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Certificate {
     /// The subject's common name, if it has exactly one.
@@ -38,7 +38,7 @@ impl Certificate {
             .ok_or_else(|| invalid(path, "its first certificate is not valid X.509"))
     }
 
-    /// From DER.
+    /// Parses a DER certificate.
     pub(crate) fn parse(der: &[u8]) -> Option<Certificate> {
         let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
         let names: Vec<_> = certificate.subject().iter_common_name().collect();
@@ -89,7 +89,7 @@ pub(super) fn text(path: &Path) -> Result<Zeroizing<String>, TlsError> {
     })
 }
 
-/// All items of one kind, at least one. `label` is what follows BEGIN.
+/// Parses all PEM sections of one kind, and fails if there is none. `label` is the text after BEGIN.
 fn items<T: PemObject>(path: &Path, text: &str, label: &str) -> Result<Vec<T>, TlsError> {
     // Text that was pasted from YAML or from a web page is often indented.
     let text = Zeroizing::new(text.split(['\r', '\n']).map(str::trim).collect::<Vec<_>>().join("\n"));
@@ -120,7 +120,8 @@ pub(super) fn revocations(
 /// The issuer and the serial number of each revoked certificate.
 pub(super) type Revoked = std::collections::HashSet<(Vec<u8>, Vec<u8>)>;
 
-/// The lists in the order for a verifier, which reads only the first one that applies, and all that they revoke.
+/// Returns the revocation lists, longest first, and all the certificates that they revoke. The order matters
+/// because a verifier reads only the first list that applies.
 pub(super) fn effective_revocations(
     path: Option<&Path>,
 ) -> Result<(Vec<CertificateRevocationListDer<'static>>, Revoked), TlsError> {

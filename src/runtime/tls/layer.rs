@@ -1,8 +1,9 @@
-//! [`Layer`]: TLS between a `Driver` and its user.
+//! [`Layer`]: runs TLS between an I/O `Driver` and the agents that use it (the "user").
 //!
-//! The user submits socket operations to the layer and gets completions from it, with the driver's contract and in plaintext.
-//! `Accepted` and `Connected` come only after the handshake, so a half-finished handshake never holds one of the user's connections.
-//! The layer bounds those itself, in number, in time and in CPU per turn.
+//! The user submits socket operations to the layer and gets completions from it, under the driver's contract
+//! and in plaintext. `Accepted` and `Connected` come only after the handshake, so a half-finished handshake
+//! never occupies one of the user's connections. The layer itself limits the number of handshakes, their
+//! duration and their CPU time per turn.
 
 use super::connection::{Connection, Phase, Receive, Sender};
 use super::records::Session;
@@ -18,40 +19,43 @@ use std::io;
 use std::time::Duration;
 
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(10);
-/// How long the last record of a closed connection may take to leave.
+/// How long sending the last record of a closed connection may take.
 const CLOSE_WITHIN: Duration = Duration::from_secs(1);
-/// A step costs up to a key exchange and a signature, and consensus shares the thread.
+/// Limits the handshake work per turn. One step costs up to a key exchange and a signature, and consensus
+/// runs on the same thread.
 const HANDSHAKE_STEPS_PER_TURN: usize = 4;
-/// More handshake bytes than this do not wait for their turn, which bounds their memory.
+/// Once a connection has buffered more handshake bytes than this, they are processed at once, which bounds
+/// their memory.
 const INPUT_BYTES_MAX: usize = 16 << 10;
 const NOT_TLS: &[u8] =
     b"-ERR this port requires TLS; connect with redis-cli --tls, or with a rediss:// URL\r\n";
 
-/// The token of one of the layer's own operations is the id of its link or origin, shifted left, and this bit for a send.
+/// The token bit that marks a send. The other bits of the layer's own tokens hold an id from `connections` or
+/// `origins`, shifted left by one.
 const SEND: u64 = 1;
 
 /// TLS for all sockets of one user of a driver.
 pub struct Layer {
     side: Side,
-    /// Ids rise, and are never used twice.
+    /// The last id assigned in `connections` or `origins`. Ids are never reused.
     last_id: u64,
     connections: HashMap<u64, Box<Connection>>,
-    /// The links that the user knows.
+    /// The ids of the connections that have been given to the user, by socket.
     open: HashMap<Fd, u64>,
     /// The user's outstanding `Accept` and `Connect` operations; the latter with their address.
     origins: SortedMap<u64, (Token, String)>,
-    /// The links in the phase `Handshake`, with their deadlines.
+    /// The connections in the phase `Handshake`, with their deadlines.
     handshakes: Unauthenticated<Instant>,
-    /// The links that have `input`.
+    /// The connections with unprocessed handshake `input`.
     waiting: VecDeque<u64>,
-    /// The links in the phase `Closing`, by deadline. Some may be gone.
+    /// The connections in the phase `Closing`, ordered by deadline. Some may have been removed already.
     closing: VecDeque<(Instant, u64)>,
     events: Events,
     /// The buffers that the user has not recycled, by `BufferId`.
     lent: Vec<Vec<u8>>,
     free: Vec<u16>,
     counts: Counts,
-    /// The reloads of the credentials against which the open links were checked.
+    /// The credentials' reload count when the open connections were last checked for revocation.
     reloads: u64,
     /// Why the last client certificate was refused, and whether that was logged.
     refusal: (String, bool),
@@ -62,7 +66,7 @@ enum Side {
     Client(Connector),
 }
 
-/// What the user's agents have yet to be told, by `Token::agent`. There are only one or two.
+/// The events not yet delivered to the user's agents, by `Token::agent`. There are only one or two agents.
 #[derive(Default)]
 struct Events(Vec<(u8, VecDeque<(Token, Event)>)>);
 
@@ -74,7 +78,7 @@ impl Events {
     fn push(&mut self, token: Token, event: Event) {
         match self.of(token.agent) {
             Some(queue) => {
-                // An empty queue starts over at its first slot, which is in the cache.
+                // Clearing an empty queue restarts it at its first slot, which is in the CPU cache.
                 if queue.is_empty() {
                     queue.clear();
                 }
@@ -99,12 +103,13 @@ struct Counts {
 }
 
 impl Layer {
-    /// For accepting Redis clients. At most `handshakes_max` sockets are in a handshake, and as many are being closed.
+    /// A layer that accepts Redis clients. At most `handshakes_max` sockets are in a handshake, and at most
+    /// as many are being closed.
     pub fn server(credentials: Credentials, handshakes_max: usize) -> Layer {
         Layer::new(Side::Server { credentials, handshakes_max })
     }
 
-    /// For connecting to servers.
+    /// A layer that connects to servers.
     pub fn client(connector: Connector) -> Layer {
         Layer::new(Side::Client(connector))
     }
@@ -147,7 +152,7 @@ impl Layer {
             self.open.get(&fd).and_then(|id| Some((*id, self.connections.get_mut(id)?)))
         else {
             return match op {
-                // A listener.
+                // A socket without TLS state is a listener.
                 Op::Close { .. } => driver.submit(op, token),
                 Op::StopReceive { .. } => {}
                 _ => self.emit(token, failed(io::ErrorKind::NotConnected.into())),
@@ -178,7 +183,7 @@ impl Layer {
 
     /// The next completion for one of the user's agents.
     pub fn completion(&mut self, agent: u8) -> Option<Completion> {
-        // No id is left for a buffer until the user recycles one.
+        // All buffer ids are in use until the user recycles one.
         if self.free.is_empty() && usize::from(u16::MAX) <= self.lent.len() {
             return None;
         }
@@ -224,7 +229,7 @@ impl Layer {
 
     // ---- from the driver ----------------------------------------------------------------------------------------
 
-    /// Takes a completion of the driver.
+    /// Handles a completion from the driver.
     pub fn complete(&mut self, completion: Completion, driver: &mut dyn Driver) {
         let (id, is_send) = (completion.token.value >> 1, completion.token.value & SEND != 0);
         let Some(connection) = self.connections.get_mut(&id) else {
@@ -238,7 +243,7 @@ impl Layer {
         match completion.outcome {
             Outcome::Received { buffer, len } => {
                 prefetch::<Connection>(connection);
-                self.take_in(id, driver.received(buffer, len));
+                self.handle_input(id, driver.received(buffer, len));
                 driver.recycle(buffer);
             }
             Outcome::Sent { parts, .. } => {
@@ -257,7 +262,7 @@ impl Layer {
                 }
             }
             outcome => {
-                // What came before the end may complete the handshake, and may hold commands.
+                // The bytes received before the end may complete the handshake, and may hold commands.
                 let input = std::mem::take(&mut connection.input);
                 connection.decrypt(&input);
                 connection.end.get_or_insert(if let Outcome::Failed { error, .. } = outcome {
@@ -270,7 +275,7 @@ impl Layer {
         self.advance(id, driver);
     }
 
-    fn take_in(&mut self, id: u64, bytes: &[u8]) {
+    fn handle_input(&mut self, id: u64, bytes: &[u8]) {
         let connection = self.connections.get_mut(&id).expect("the caller found it");
         let is_first = !std::mem::replace(&mut connection.has_input, true);
         match connection.phase {
@@ -296,7 +301,7 @@ impl Layer {
         }
     }
 
-    /// A completion of `Accept` or `Connect`, or of a link that is gone.
+    /// Handles a completion of `Accept` or `Connect`, or of a connection that no longer exists.
     fn complete_origin(&mut self, id: u64, completion: Completion, driver: &mut dyn Driver) {
         if let Outcome::Received { buffer, .. } = completion.outcome {
             return driver.recycle(buffer);
@@ -338,7 +343,8 @@ impl Layer {
         if let Side::Server { handshakes_max, .. } = self.side { handshakes_max } else { usize::MAX }
     }
 
-    /// Runs some handshake steps, and closes the sockets whose time is up. Returns how much was done.
+    /// Runs some handshake steps, and closes the sockets whose deadline has passed. Returns the amount of
+    /// work done.
     pub fn work(&mut self, driver: &mut dyn Driver) -> usize {
         let (mut done, now) = (0, driver.now());
         if let Side::Server { credentials, .. } = &self.side
@@ -374,15 +380,16 @@ impl Layer {
         done
     }
 
-    /// When `work` must be called although nothing has come.
+    /// When `work` must be called even if no completion arrives.
     pub fn deadline(&self) -> Option<Instant> {
         let handshake = self.handshakes.oldest().map(|(_, deadline)| *deadline);
         handshake.into_iter().chain(self.closing.front().map(|(deadline, _)| *deadline)).min()
     }
 
-    // ---- what follows from the state of a link ------------------------------------------------------------------
+    // ---- connection state machine ----
 
-    /// Called after anything has happened to a link.
+    /// Emits the events and submits the socket operations that a connection's state calls for. Called after
+    /// every change to the connection.
     fn advance(&mut self, id: u64, driver: &mut dyn Driver) {
         let Some(connection) = self.connections.get_mut(&id) else { return };
         if connection.phase == Phase::Handshake && !connection.is_handshaking() {
@@ -434,7 +441,7 @@ impl Layer {
             let event = Event::Other(Outcome::Sent { bytes, parts }, true);
             self.events.push(token, event);
         }
-        // While the user does not receive, TCP must hold the peer back.
+        // While the user is not receiving, stop reading so that TCP applies backpressure to the peer.
         let wants_input = connection.end.is_none() && connection.records.plaintext.is_empty();
         if wants_input && connection.receive == Receive::Idle {
             connection.receive = Receive::Running;
@@ -454,7 +461,7 @@ impl Layer {
         }
     }
 
-    /// Why a client certificate was refused. A reason that repeats is given once.
+    /// Returns why a client certificate was refused, for the log. A repeated reason is returned only once.
     pub fn take_warning(&mut self) -> Option<String> {
         (!std::mem::replace(&mut self.refusal.1, true)).then(|| self.refusal.0.clone())
     }

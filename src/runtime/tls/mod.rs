@@ -29,12 +29,13 @@ use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::{self, kx_group};
 use std::sync::Arc;
 
-/// What is wrong with a certificate, a key or their files, and the cure.
+/// A problem with a certificate, a key or their files. The text includes the remedy.
 #[derive(thiserror::Error, Clone, PartialEq, Eq, Debug)]
 #[error("{0}")]
 pub struct TlsError(pub String);
 
-/// The algorithms. With `post_quantum`, X25519MLKEM768 is the only key exchange, so there is nothing to downgrade to.
+/// Returns the cryptographic algorithms to use. With `post_quantum`, X25519MLKEM768 is the only key exchange,
+/// so there is nothing to downgrade to.
 pub fn provider(post_quantum: bool) -> Arc<CryptoProvider> {
     let mut provider = aws_lc_rs::default_provider();
     provider.cipher_suites.clone_from(&aes_gcm::SUITES);
@@ -50,7 +51,8 @@ fn versions(post_quantum: bool) -> Vec<&'static SupportedProtocolVersion> {
     [&rustls::version::TLS13].into_iter().chain(older).collect()
 }
 
-/// With many connections, the state of one has left the cache between two of its records.
+/// Prefetches a connection's state. With many connections, that state is evicted from the CPU cache between
+/// two records.
 fn prefetch<T>(state: &T) {
     let start = std::ptr::from_ref(state).addr();
     for line in 0..=size_of::<T>() / LINE_BYTES {

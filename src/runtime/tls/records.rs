@@ -1,4 +1,4 @@
-//! [`Records`]: drives rustls's unbuffered API. Its buffered one keeps a buffer for each connection, which leaves the cache between records.
+//! [`Records`]: encrypts and decrypts TLS records through rustls's unbuffered API. The buffered API keeps a buffer for each connection, which is evicted from the CPU cache between records.
 
 use rustls::CommonState;
 use rustls::client::{ClientConnectionData, UnbufferedClientConnection};
@@ -6,10 +6,11 @@ use rustls::server::{ServerConnectionData, UnbufferedServerConnection};
 use rustls::unbuffered::{ConnectionState, EncodeError, EncryptError, UnbufferedStatus};
 use std::io;
 
-/// The limit of the buffered API. Only a handshake message that spans several records can reach it.
+/// The limit on incomplete input, the same as in rustls's buffered API. Only a handshake message that spans
+/// several records can reach it.
 const UNFINISHED_BYTES_MAX: usize = 64 << 10;
 const RECORD_BYTES: usize = 16 << 10;
-/// What TLS 1.3 adds to a record. Where more space is needed, rustls asks for it.
+/// The bytes that TLS 1.3 adds to a record. Where more space is needed, rustls asks for it.
 const RECORD_OVERHEAD: usize = 22;
 
 pub(super) enum Session {
@@ -27,7 +28,7 @@ impl std::ops::Deref for Session {
     }
 }
 
-/// rustls has no trait for what both sides share.
+/// The methods common to client and server connections, for which rustls has no trait.
 trait Side {
     type Data;
     fn next<'c, 'i>(&'c mut self, input: &'i mut [u8]) -> UnbufferedStatus<'c, 'i, Self::Data>;
@@ -95,10 +96,10 @@ impl Records {
         used.map(drop)
     }
 
-    /// Returns how many bytes of the input are used up.
+    /// Runs `task` on the session. Returns the number of input bytes consumed.
     fn process(&mut self, side: &mut impl Side, task: Task<'_>) -> io::Result<usize> {
         let (mut used, mut failure, total) = (0, None, self.unfinished.len());
-        // After an error, only its alert is left to fetch.
+        // After an error, continue only to fetch the alert that reports it.
         while failure.is_none() || side.has_output() {
             let (left, out) = (total - used, &mut self.ciphertext);
             let UnbufferedStatus { discard, state } = side.next(&mut self.unfinished[used..]);
@@ -141,7 +142,7 @@ impl Records {
     }
 }
 
-/// Appends what `write` produces, which is probably `size` bytes.
+/// Appends the output of `write`. `size` is a first guess at its length.
 fn append(
     out: &mut Vec<u8>,
     mut size: usize,

@@ -15,7 +15,7 @@ const KEY_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04
 pub trait Stream: Read + Write + Send {}
 impl<T: Read + Write + Send> Stream for T {}
 
-/// The handshake runs with the first read or write.
+/// Wraps a stream in TLS. The handshake runs with the first read or write.
 pub fn secure(stream: TcpStream, secret: &str, is_server: bool) -> io::Result<Box<dyn Stream>> {
     let wrap = || -> Result<Box<dyn Stream>, Box<dyn std::error::Error + Send + Sync>> {
         let key = PrivatePkcs8KeyDer::from(

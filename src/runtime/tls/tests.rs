@@ -75,7 +75,8 @@ fn with_echo<T: Send>(credentials: &Credentials, client: impl FnOnce(&str) -> T 
     driver.submit(Op::Accept { listener }, Token { agent: 0, value: u64::MAX });
     let result = std::thread::scope(|scope| {
         let (client, mut completions) = (scope.spawn(|| client(&address)), Vec::new());
-        // For each socket: what is yet to be sent, and how many of a send and a receive are outstanding.
+        // For each socket: the bytes left to send, and the number of outstanding operations (a send and a
+        // receive at most).
         let mut sockets = std::collections::BTreeMap::<u32, (Vec<u8>, usize)>::new();
         while !client.is_finished() {
             driver.park(Some(driver.now().after(Duration::from_millis(5))));
@@ -325,7 +326,7 @@ fn pair(site: &Site, suite: SupportedCipherSuite) -> [Connection; 2] {
         .map(|session| Connection::new(crate::io::Fd(0), Token { agent: 0, value: 0 }, session))
 }
 
-/// Carries all that both have to say, in pieces of `step` bytes.
+/// Delivers the pending bytes in both directions, in chunks of `step` bytes.
 fn exchange(connections: &mut [Connection; 2], step: usize, mut change: impl FnMut(&mut u8)) {
     for from in [0, 1].repeat(3) {
         let mut bytes = std::mem::take(&mut connections[from].records.ciphertext);

@@ -54,7 +54,7 @@ impl Conformance<'_> {
         };
     }
 
-    /// A correct member sends a message.
+    /// Checks a message that a correct member sends.
     pub fn sent(&mut self, Packet { from, epoch, message, .. }: &Packet) {
         let decided = self.decided.entry((*from, *epoch)).or_default();
         match message.content {

@@ -32,21 +32,22 @@ const ACCUSATION: &str = "no-correct-node-is-accused";
 const ROUND_MAX: u8 = 120;
 const EPOCHS: u64 = 2;
 
-/// What the adversary does in a run of single epochs.
+/// A run of single epochs against an adversary.
 #[derive(Clone, Copy, Debug)]
 pub struct Trial<'a> {
     /// The number of members.
     pub nodes: usize,
     /// The order of delivery.
     pub strategy: Strategy,
-    /// What `f` members do. No member is Byzantine if this is empty, unless the strategy needs some.
+    /// The attacks of `f` Byzantine members. No member is Byzantine if this is empty, unless the strategy
+    /// needs some.
     pub attacks: &'a [Attack],
 }
 
 /// What happened in a [`Trial`].
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Findings {
-    /// What correct members reported of Byzantine ones.
+    /// The protocol violations of Byzantine members that correct members have reported.
     pub violations: Vec<Violation>,
     /// The proposers in the result of each epoch.
     pub subsets: Vec<NodeSet>,
@@ -78,7 +79,7 @@ impl Trial<'_> {
     pub fn run(&self, seed: u64) -> Findings {
         let mut run = Run::new(self, seed);
         (0..EPOCHS).for_each(|epoch| run.play(epoch));
-        // Last, so that a bug is reported by the harm that it does, if it does any.
+        // Check conformance last, so that a bug that does harm is reported by that harm.
         let mut conformance = Conformance::new(&run.target);
         for step in &run.trace {
             match step {

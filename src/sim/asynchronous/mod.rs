@@ -1,7 +1,8 @@
-//! The adversary of HoneyBadgerBFT: it controls `f` members, sees all messages and chooses their order, but delivers each one eventually.
+//! The adversary of HoneyBadgerBFT: it controls `f` members, sees all messages and chooses their order, but
+//! delivers each one eventually.
 //!
-//! `Asynchronous` plays it in a [`World`](crate::World), and [`Trial`] against single epochs. The Byzantine members' messages come from
-//! [`Attackers`], which real nodes can run too.
+//! `Asynchronous` runs it in a [`World`](crate::World), and [`Trial`] runs it against single epochs. The
+//! Byzantine members' messages come from [`Attackers`], which real nodes can run too.
 
 mod conformance;
 mod epochs;
@@ -25,7 +26,7 @@ use scheduler::Scheduler;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Beyond this many, the scheduler lets messages pass.
+/// The most messages that are held back. Further messages pass.
 const KEPT_MAX: usize = 512;
 
 /// The scheduler and the Byzantine members of group 1.
@@ -84,7 +85,7 @@ fn choose(prng: &mut Prng, members: NodeSet, count: usize) -> NodeSet {
 }
 
 impl Asynchronous {
-    /// The `corrupted` members play `attacks`, and no message is delayed.
+    /// The `corrupted` members run `attacks`, and no message is delayed.
     pub fn new(seed: u64, common: &Common, corrupted: NodeSet, attacks: &[Attack]) -> Asynchronous {
         let attackers = Attackers::new(seed, target(common), corrupted, attacks);
         let (delay_max, kept, scripted) = Default::default();

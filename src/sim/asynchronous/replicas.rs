@@ -27,7 +27,7 @@ pub(crate) struct ReplicaChecks {
 }
 
 impl ReplicaChecks {
-    /// A burst of a correct replica has ended with `effects`.
+    /// Checks the `effects` of a correct replica's turn.
     pub fn check_turn(&mut self, node: NodeId, core: &HoneyBadger, effects: &Effects) {
         for (_, record) in &effects.records {
             if let Record::HoneyBadger { note, .. } = record {
@@ -46,7 +46,7 @@ impl ReplicaChecks {
         }
     }
 
-    /// The history grows by an entry.
+    /// Checks a newly committed entry.
     pub fn committed(&mut self, entry: &Entry) {
         let (epoch, Entry { slot, stamp, origin, sequence, .. }) = (entry.term.0, entry);
         // The term of a reconfiguration request names the end of its membership, and not the epoch that decided it.

@@ -1,7 +1,8 @@
-//! [`Scheduler`]: sees every message of an epoch and says which ones it would rather not deliver yet.
+//! [`Scheduler`] is the adversarial message scheduler for HoneyBadgerBFT. It sees every message of an epoch,
+//! and decides which ones to hold back.
 //!
-//! It only expresses a preference. Its host delivers a blocked message anyway, after a time limit or when nothing else can move, so every
-//! schedule is fair.
+//! That is only a preference. Its caller delivers a blocked message anyway, after a time limit or when no
+//! other message is left, so every schedule is fair.
 
 use super::split::Split;
 use quorate_consensus::honeybadger::Content;
@@ -19,7 +20,7 @@ pub enum Strategy {
     Censor(NodeId),
     /// It tries to keep one binary agreement from ending, with the help of the Byzantine members.
     Split,
-    /// With their help, it lets one member decide a round before the others.
+    /// With the help of the Byzantine members, it lets one member decide a round before the others.
     LoneDecision,
 }
 
@@ -55,7 +56,7 @@ impl Scheduler {
         }
     }
 
-    /// A correct member sends a message. What the Byzantine members send in response goes to `out`.
+    /// Observes a message that a correct member sends. Appends the Byzantine members' responses to `out`.
     pub fn observe(&mut self, packet: &Packet, out: &mut Vec<Packet>) {
         match self {
             Scheduler::Censor { open_from, .. } if matches!(packet.message.content, Content::Decrypt(_)) => {

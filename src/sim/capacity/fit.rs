@@ -22,7 +22,7 @@ pub struct Sample {
     pub per_second: f64,
     /// The CPU time of all nodes per command.
     pub nodes_us: f64,
-    /// That of the load generator.
+    /// The CPU time of the load generator per command.
     pub generator_us: f64,
     /// The resident memory of a node.
     pub memory_bytes: u64,
@@ -37,7 +37,7 @@ pub struct RoleSample {
     pub threads: Vec<(String, f64)>,
 }
 
-/// With so many threads, the roles that a layout can separate have threads of their own.
+/// With this many threads, each role that a layout can separate has its own thread.
 pub const ROLE_PROBE_THREADS: usize = 8;
 
 /// The configurations to measure with [`ROLE_PROBE_THREADS`] threads. Long pipelines keep the wake-ups from hiding the work.
@@ -125,7 +125,8 @@ pub fn fit(host: &Calibration, samples: &[Sample]) -> Calibration {
     Calibration { process_bytes: sizes.get(sizes.len() / 2).copied().unwrap_or(host.process_bytes), ..fitted }
 }
 
-/// Explains the throughput that CPU time does not: by `slowdown` under load, and by `loopback_us` with one command in flight.
+/// Fits the delays that account for the throughput that CPU time does not explain: `slowdown` under load, and
+/// `loopback_us` with one command in flight.
 fn fit_delays(fitted: &mut Calibration, runs: &[(&Sample, Prediction)]) {
     let is_alone = |sample: &Sample| sample.setup.window() == 1;
     let loaded = runs.iter().filter(|(sample, _)| !is_alone(sample));

@@ -5,7 +5,7 @@ use hdrhistogram::Histogram;
 use quorate_core::base::{Instant, Prng};
 use std::time::Duration;
 
-/// An open loop sends what has fallen due at most this often.
+/// The shortest interval between the sends of an open loop.
 pub(super) const TICK: Duration = Duration::from_micros(50);
 
 /// Commands that one connection sends together.
@@ -60,7 +60,7 @@ impl<'a> Generator<'a> {
         (self.failed, self.answered_pipelines) = (0, 0);
     }
 
-    /// Takes the replies, and returns what it sends next.
+    /// Records the replies, and returns the pipelines to send next.
     pub fn turn(&mut self, now: Instant, replies: impl Iterator<Item = Pipeline>) -> Vec<Pipeline> {
         let mut free = Vec::new();
         for reply in replies {
@@ -93,7 +93,7 @@ impl<'a> Generator<'a> {
         }
     }
 
-    /// When it sends next without a reply.
+    /// The time of the next send, if no reply arrives before.
     pub fn deadline(&self, now: Instant) -> Option<Instant> {
         let has_space = self.in_flight < self.setup.window();
         self.due_at(self.sent).filter(|_| has_space).map(|due| due.max(now.after(TICK)))

@@ -1,9 +1,12 @@
-//! The capacity planner: a discrete-event simulation that runs the real shards and protocol cores on modelled cores, disks and links.
+//! The capacity planner: a discrete-event simulation that runs the real shards and protocol cores on modelled
+//! CPU cores, disks and links.
 //!
-//! - `costs`: what each kind of work costs on one kind of host. `fit` derives that from benchmarks.
-//! - `load`: the load generator. `node`: one shard of a node, which counts its work. `partition`: one of its replicas.
-//! - `roles`: which role does that work, and on which threads.
-//! - `model`: the event loop, which turns that work into time.
+//! - `costs` holds the cost of each kind of work on one kind of host. `fit` derives the costs from
+//!   benchmarks.
+//! - `load` is the load generator. `node` is one shard of a node, which counts its work. `partition` is one
+//!   of its replicas.
+//! - `roles` assigns that work to roles and threads.
+//! - `model` is the event loop, which turns that work into time.
 
 mod costs;
 pub mod fit;
@@ -66,7 +69,7 @@ pub struct Setup {
 pub struct Link {
     /// The mean one-way delay.
     pub latency: Duration,
-    /// How far a delay lies above or below the mean at most.
+    /// The largest deviation of a delay from the mean.
     pub jitter: Duration,
     /// Bytes per second; `None` for no limit.
     pub bandwidth: Option<u64>,
@@ -93,7 +96,7 @@ pub struct Prediction {
     pub bottleneck: &'static str,
     /// How far the highest term or view has risen under the load.
     pub leader_changes: u64,
-    /// The threads of the node that has the busiest.
+    /// The threads of the node that has the busiest thread.
     pub threads: Vec<ThreadLoad>,
     /// The CPU time of each role on the busiest node, in proportion.
     role_us: [f64; roles::ROLES],
@@ -165,12 +168,13 @@ impl Setup {
         self.predict_partitioned(self.shards, calibration)
     }
 
-    /// The same with so many groups, which are spread over the shards. Each connection uses one of them.
+    /// Like `predict`, with `partitions` groups, which are spread over the shards. Each connection uses one
+    /// of them.
     pub(crate) fn predict_partitioned(&self, partitions: usize, calibration: &Calibration) -> Prediction {
         self.predict_with_roles(partitions, calibration, &RoleFactors::built_in())
     }
 
-    /// The same with calibrated factors for the roles.
+    /// Like `predict_partitioned`, with calibrated factors for the roles.
     pub fn predict_with_roles(
         &self,
         partitions: usize,
@@ -185,7 +189,7 @@ impl Setup {
         self.cores.map_or(1, |cores| (cores / self.shards).clamp(1, CORES_MAX))
     }
 
-    /// The index of the replica that leads the partition at this place of a shard.
+    /// The index of the replica that leads a shard's partition number `place`.
     fn leader_of(&self, place: usize) -> usize {
         place * self.shards % (self.nodes / self.regions)
     }
@@ -203,7 +207,8 @@ impl Setup {
     fn window(&self) -> u64 {
         (self.connections * self.in_flight) as u64
     }
-    /// The share of the pipelines that hold no write. In an open loop, a pipeline has what falls due in one tick.
+    /// The share of the pipelines that hold no write. In an open loop, a pipeline has the commands that fall
+    /// due in one tick.
     fn read_only_share(&self) -> f64 {
         let due = self.rate.map_or(f64::INFINITY, |rate| rate as f64 * load::TICK.as_secs_f64());
         self.reads.powf(due.min(self.in_flight as f64).max(1.0))

@@ -1,6 +1,8 @@
-//! [`Model`]: threads take turns on the cores of their hosts. A turn takes all inputs that wait, and its outputs leave when it ends.
+//! [`Model`] is the event loop of the capacity planner. Modelled threads take turns on the CPU cores of their
+//! hosts. A turn handles all waiting inputs, and its outputs leave when it ends.
 //!
-//! A `Thread` here is the load generator's, or the one that runs a shard's replica. The module `threads` adds a shard's others.
+//! A `Thread` here is the load generator's, or the one that runs a shard's replica. The module `threads`
+//! models a shard's other threads.
 
 #[cfg(test)]
 mod adaptation;
@@ -28,13 +30,14 @@ const KEPT_UP: f64 = 0.95;
 /// unevenly. It is fitted to the table in `docs/reference/performance.md#scaling-and-resizing`, and a test compares the two.
 const SHARD_DOUBLING: f64 = 1.55;
 
-/// The generator answers so many pipelines in a turn, because its first requests are served while it writes the others.
+/// The most pipelines that the generator handles in a turn. It is limited because its first requests are
+/// served while it writes the others.
 const GENERATOR_PIPELINES_PER_TURN: usize = 16;
 
 enum Event {
     /// An input reaches a shard, or the generator.
     Arrival(Input),
-    /// A job has passed one role on another thread than the replica's.
+    /// A job has passed one role on a thread other than the replica's.
     Step(Box<threads::Job>),
     /// An input has passed the roles before the replica.
     Ready(Input),
@@ -48,14 +51,14 @@ enum Event {
 struct Thread {
     host: usize,
     inbox: Vec<Input>,
-    /// It runs, or waits for a core.
+    /// Whether the thread runs, or waits for a core.
     is_awake: bool,
-    /// The earliest timer in the agenda.
+    /// The thread's earliest timer in the event queue.
     timer: Option<Instant>,
     busy_ns: u64,
 }
 
-/// A resource that serves in order.
+/// A resource that serves one request at a time, in order.
 #[derive(Clone, Copy, Default)]
 struct Channel {
     free_at: Instant,
@@ -116,7 +119,7 @@ impl Channel {
         self.occupy(now, Duration::from_secs_f64(bytes as f64 / bytes_per_s))
     }
 
-    /// Returns when it is free again.
+    /// Occupies the resource for `takes`, and returns when it is free again.
     fn occupy(&mut self, now: Instant, takes: Duration) -> Instant {
         self.busy_ns += takes.as_nanos() as u64;
         self.free_at = self.free_at.max(now).after(takes);
@@ -213,7 +216,8 @@ impl<'a> Model<'a> {
         self.prediction(self.now.since(since), term(&self) - first_term)
     }
 
-    /// Runs until so much time has passed since `from`, and so many commands have succeeded since the last reset.
+    /// Runs until `least` has passed since `from`, and `commands` commands have succeeded since the last
+    /// reset.
     fn advance(&mut self, from: Instant, least: Duration, commands: u64) {
         let (earliest, latest) = (from.after(least), from.after(least + PHASE_MAX));
         while self.now < earliest || (self.generator.latencies.len() < commands && self.now < latest) {
@@ -382,7 +386,7 @@ impl<'a> Model<'a> {
         }
         let disk = &mut self.machines[self.threads[thread].host].disk;
         let written = disk.pass(self.now, bytes, self.calibration.disk_bytes_per_s);
-        // Another disk keeps the calibrated spread around its own median.
+        // A disk with another median latency keeps the calibrated spread around that median.
         let (median, drawn) = (self.calibration.sync_us[1], self.calibration.draw_sync_us(&mut self.prng));
         let wanted = self.setup.disk_latency.map_or(median, |latency| latency.as_secs_f64() * 1e6);
         written.after(nanos(if wanted < median { drawn * wanted / median } else { drawn - median + wanted }))

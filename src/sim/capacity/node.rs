@@ -1,4 +1,5 @@
-//! [`Node`]: one shard of a node. Its partitions share its turns, its frames and its log.
+//! [`Node`] models one shard of a node for the capacity planner. The shard's partitions share its turns, its
+//! frames and its log.
 
 use super::Setup;
 use super::load::Pipeline;
@@ -20,7 +21,7 @@ pub(super) enum Input {
 
 pub(super) struct Node<'a> {
     setup: &'a Setup,
-    /// Of all shards of the node.
+    /// The number of partitions on all shards of the node.
     partition_count: usize,
     pub partitions: Vec<Partition<'a>>,
     unwritten: Write,
@@ -28,7 +29,7 @@ pub(super) struct Node<'a> {
 }
 
 impl Input {
-    /// Adds the work of receiving it.
+    /// Adds the work of receiving this input.
     pub fn count(&self, setup: &Setup, work: &mut RoleWork) {
         match self {
             Input::Frame(_, (messages, bytes)) => {
@@ -62,7 +63,7 @@ impl<'a> Node<'a> {
         self.partitions.iter().filter_map(Partition::deadline).min()
     }
 
-    /// The turn's work is without that of receiving the inputs.
+    /// Runs one turn. The returned work excludes that of receiving the inputs.
     pub fn turn(&mut self, now: Instant, inputs: Vec<Input>) -> Turn {
         let mut turn = Turn { write: std::mem::take(&mut self.unwritten), ..Turn::default() };
         inputs.into_iter().for_each(|input| self.take(now, input, &mut turn.work));

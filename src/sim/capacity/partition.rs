@@ -1,4 +1,5 @@
-//! [`Partition`]: one replica of one group. The shard, its core and the batching rule are real, and the store only counts.
+//! [`Partition`] models one replica of one group for the capacity planner. The shard, its protocol core and
+//! the batching rule are real, and the store only counts work.
 
 use super::Setup;
 use super::load::Pipeline;
@@ -22,14 +23,16 @@ pub(super) const TAIL_BYTES: usize = 32 << 20;
 pub(super) const COLLECT_FROM: usize = 7;
 pub(super) const WINDOW_APPENDS: usize = 256;
 pub(super) const WINDOW_BYTES: usize = 16 << 20;
-/// A longer burst travels as several frames, so its receiver can begin before the last has arrived.
+/// A turn's output beyond this size travels as several frames, so its receiver can begin before the last has
+/// arrived.
 const FRAME_BYTES: usize = 128 << 10;
 /// The header of a log record.
 const RECORD_BYTES: usize = 64;
 /// Longer than a run, so that overload shows as latency.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What a turn has done. Each frame has the index of its receiver, its messages by partition, and its size.
+/// The work and the outputs of a turn. Each frame has the index of its receiver, its messages by partition,
+/// and its size.
 #[derive(Default)]
 pub(super) struct Turn {
     pub work: RoleWork,
@@ -49,7 +52,7 @@ pub(super) struct Write {
 
 pub(super) struct Partition<'a> {
     setup: &'a Setup,
-    /// Its place among the partitions of its shard.
+    /// Its index among the partitions of its shard.
     place: usize,
     pub host: Host,
     pub tuning: Tuning,
@@ -199,7 +202,8 @@ impl<'a> Partition<'a> {
         Some(pipelines)
     }
 
-    /// Ends a burst. Returns whether the shard has got new inputs from it.
+    /// Ends the shard's turn, and carries out its effects. Returns whether they have given the shard new
+    /// inputs.
     fn settle(&mut self, now: Instant, turn: &mut Turn) -> bool {
         let mut effects = Effects::default();
         self.host.shard.settle(now, Stamp(now.millis()), &mut effects);

@@ -87,7 +87,7 @@ impl RoleFactors {
         Ok(roles)
     }
 
-    /// Those of the built-in calibration.
+    /// The factors of the built-in calibration.
     pub fn built_in() -> RoleFactors {
         RoleFactors::parse(super::costs::DEFAULT).expect("a test reads it")
     }

@@ -1,4 +1,5 @@
-//! The model obeys the laws that hold for any real cluster, and the fit finds costs that are known.
+//! Tests that the capacity model obeys the laws that hold for any real cluster, and that the fit recovers
+//! known costs.
 
 use super::fit::{least_squares, share_ratios};
 use super::*;

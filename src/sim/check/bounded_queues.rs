@@ -1,5 +1,5 @@
-//! Bounded memory: "put a limit on everything" (TigerBeetle, TIGER_STYLE; hazards L2). Whatever a peer, a client or a slow disk does, no
-//! queue of a node grows beyond what its options allow.
+//! Checks that memory is bounded: "put a limit on everything" (TigerBeetle, TIGER_STYLE; hazards L2).
+//! Whatever a peer, a client or a slow disk does, no queue of a node grows beyond what its options allow.
 
 use crate::host::Common;
 #[cfg(test)]
@@ -16,7 +16,7 @@ use quorate_replica::replica::group::GroupReplica;
 
 const PROPERTY: &str = "bounded-queues";
 
-/// Looks at the queues that a node has whatever its protocol. A peer sends up to `window` messages that are not answered yet.
+/// Checks the queues that a node has under any protocol. A peer sends up to `window` unanswered messages.
 #[cfg(test)]
 pub fn check(host: &Host, common: &Common, window: usize) {
     check_replica(host.id(), host.shard.replica(GROUP_ONE).expect("the group is hosted"), common);
@@ -30,9 +30,11 @@ pub(super) fn check_replica(id: NodeId, replica: &GroupReplica<Engine>, common: 
     hold!(PROPERTY, reads <= common.reads.pending_max, "node {id}: {reads} reads wait");
 }
 
-/// Checks a shard's gate, given how many unanswered messages the peers may send in all its groups together.
+/// Checks a shard's gate, in which messages wait until their log records are durable. `windows` is the most
+/// unanswered messages that the peers may send in all its groups together.
 pub(crate) fn check_gate(id: NodeId, held: usize, windows: usize) {
-    // What answers no entries (votes, probes) is not counted against the gate's limit; it comes by ones, and may come twice.
+    // Replies that acknowledge no entries (votes, probes) do not count against the gate's limit. They come
+    // singly, and may be duplicated.
     let held_max = HELD_MAX + 4 * windows;
     hold!(PROPERTY, held <= held_max, "node {id}: {held} messages wait for a write, at most {held_max}");
 }
@@ -44,10 +46,10 @@ pub(super) fn check_acceptor(id: NodeId, values: usize, common: &Common) {
     hold!(PROPERTY, values <= values_max, "node {id}: {values} undecided values, at most {values_max}");
 }
 
-/// Looks at what a core of Raft keeps in memory, and at what its followers have not answered.
+/// Checks the entries that a Raft core keeps in memory, and its unanswered appends.
 pub fn check_raft(host: &Replica, core: &Raft, common: &Common) {
     let (id, options) = (host.id(), &common.raft);
-    // By what the core knows: the store may have applied more than the core has been told of.
+    // Use the core's applied slot, because the store may have applied more than the core knows.
     let above = |slot: Slot| (core.last().0 - slot.0) as usize;
     let unsettled = above(core.durable().min(core.applied())).max(options.cache_entries_max);
     let undurable = above(core.durable()).max(options.unapplied_entries_max);
@@ -74,7 +76,7 @@ mod tests {
     use quorate_core::wire::hop::Demand;
 
     #[test]
-    fn a_core_that_keeps_more_than_its_limit_is_told() {
+    fn a_core_that_keeps_more_than_its_limit_is_reported() {
         let mut leader = Leader::new();
         (0..4).for_each(|_| leader.append());
         leader.write();
@@ -89,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_of_any_protocol_with_more_batches_under_way_than_its_limit_is_told() {
+    fn a_node_of_any_protocol_with_more_batches_under_way_than_its_limit_is_reported() {
         for protocol in [ProtocolName::Raft, ProtocolName::Pbft] {
             let mut host = hosts(protocol, 4).remove(0);
             let (body, left) = (Body::new(vec![1; 16].into()), Instant::ZERO);

@@ -1,5 +1,6 @@
-//! The WAL stays bounded: the records that a log must keep do not grow with the history. A group keeps those above its floor, and a
-//! dropped group keeps none. Level 2 checks that the real log frees the rest.
+//! Checks that the write-ahead log stays bounded: the records that it must keep do not grow with the history.
+//! A group keeps the records above its compaction index, and a dropped group keeps none. Simulator level 2
+//! checks that the real log frees the rest.
 
 use crate::host::Common;
 use crate::host::replica::Replica;
@@ -11,7 +12,8 @@ use std::time::Duration;
 
 const PROPERTY: &str = "bounded-wal";
 
-/// The most slots above the floor, for a group whose store takes a snapshot every so many slots unless the core decides.
+/// The most slots above the compaction index. The store takes a snapshot every `snapshot_every` slots, unless
+/// the protocol schedules snapshots.
 pub fn slots_max(common: &Common, snapshot_every: u64) -> usize {
     let slots = match common.protocol.capabilities().state_transfer {
         StateTransfer::Trusted | StateTransfer::Merged => snapshot_every + common.raft.trailing_entries,
@@ -29,8 +31,9 @@ pub(crate) fn held_for(common: &Common) -> Duration {
     }
 }
 
-/// Whether a replica is within the limit. A crash or a lagging follower can hold the floor back until the next snapshot, so the replica
-/// may exceed the limit until `writes` more writes must have caused one.
+/// Whether a replica is within the limit. A crash or a lagging follower can delay compaction until the next
+/// snapshot. So exceeding the limit is a violation only once `writes` further writes must have caused a
+/// snapshot.
 pub fn is_within(replica: &Replica, slots_max: usize, writes: usize) -> bool {
     let (id, group, live) = (replica.id(), replica.group, replica.disk.live_slots());
     let is_within = live <= slots_max;
@@ -42,7 +45,8 @@ pub fn is_within(replica: &Replica, slots_max: usize, writes: usize) -> bool {
     is_within
 }
 
-/// A node has durably followed the catalog that dropped `group`, and has no write under way.
+/// Checks that no records of `group` remain. Call it once the node has durably followed the catalog that
+/// dropped the group, and has no write in progress.
 pub fn dropped(node: NodeId, group: GroupId, has_records: bool) {
     hold!(PROPERTY, !has_records, "node {node} keeps records of the dropped group {group}");
 }
@@ -57,7 +61,7 @@ mod tests {
     use quorate_core::wire::Record;
 
     #[test]
-    fn a_floor_that_never_rises_is_reported() {
+    fn a_log_that_is_never_compacted_is_reported() {
         let (mut host, group) = (hosts(ProtocolName::Raft, 1).remove(0), GROUP_ONE);
         host.disk.write(
             (1..=5)

@@ -8,12 +8,13 @@ use quorate_replica::replica::Effects;
 
 const PROPERTY: &str = "dropped-group-is-silent";
 
-/// A record of `group` is logged.
+/// Checks a record of `group` that is logged.
 pub fn record(node: NodeId, group: GroupId, is_after_drop: bool) {
     hold!(PROPERTY, !is_after_drop, "node {node} logs a record of group {group} after its drop");
 }
 
-/// A burst has ended with these effects of a dropped group. In the burst of the drop, earlier inputs may have asked for disk work.
+/// Checks the effects of a dropped group in a turn. In the turn of the drop, earlier inputs may have
+/// requested disk work.
 pub fn check_turn(node: NodeId, group: GroupId, effects: &Effects, is_turn_of_drop: bool) {
     let is_refusal =
         |message: &Message| matches!(message, Message::Forward(forward::Message::Refused { .. }));

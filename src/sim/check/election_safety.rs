@@ -1,4 +1,4 @@
-//! Election Safety: "at most one leader can be elected in a given term" (thesis, figure 3.2).
+//! Election Safety: "at most one leader can be elected in a given term" (Raft thesis, figure 3.2).
 
 use crate::violation::hold;
 use quorate_core::base::{NodeId, SortedMap, Term};
@@ -9,12 +9,12 @@ const PROPERTY: &str = "election-safety";
 #[derive(Default)]
 pub struct ElectionSafety {
     leaders: SortedMap<Term, NodeId>,
-    /// Who led last, and in which term: what is asked nearly always.
+    /// The last term and leader that were seen. This caches the common case.
     newest: Option<(Term, NodeId)>,
 }
 
 impl ElectionSafety {
-    /// `id` leads `term`. True if this is new.
+    /// Records that `id` leads `term`. Returns true if this is new.
     pub fn leads(&mut self, term: Term, id: NodeId) -> bool {
         if self.newest == Some((term, id)) {
             return false;
@@ -33,7 +33,7 @@ mod tests {
     use crate::violation::violates;
 
     #[test]
-    fn a_second_leader_of_a_term_is_told() {
+    fn a_second_leader_of_a_term_is_reported() {
         let mut seen = ElectionSafety::default();
         assert!(seen.leads(Term(1), NodeId(1)) && !seen.leads(Term(1), NodeId(1)));
         assert!(seen.leads(Term(2), NodeId(2)), "another term may have another leader");

@@ -1,5 +1,6 @@
-//! Exactly once, and honesty: a batch takes effect at most once (thesis 6.3: "the servers ... filter out duplicates"), one that was
-//! acknowledged took effect where its client was told, and one that was refused as certainly not appended never does.
+//! Checks that writes take effect exactly once, and that their results are true. A batch takes effect at most
+//! once (Raft thesis 6.3: "the servers ... filter out duplicates"). An acknowledged batch took effect at the
+//! slot that its client was given. A batch that was refused as certainly not appended never takes effect.
 
 use crate::violation::hold;
 use quorate_core::base::{Digest, Origin, Slot, SortedMap, SortedSet};
@@ -9,11 +10,12 @@ use quorate_core::wire::sequence::Verdict;
 const PROPERTY: &str = "exactly-once";
 const HONESTY: &str = "honest-refusal";
 
-/// What became of every batch.
+/// The outcome of every batch.
 #[derive(Default)]
 pub struct ExactlyOnce {
     applied: SortedMap<(Origin, u64), Slot>,
-    /// The same by content, which is unique here: numbers may be what is wrong.
+    /// The applied batches by their content, which is unique in the simulator. This also catches a duplicate
+    /// with a wrong sequence number.
     effects: SortedMap<(Origin, Digest), Slot>,
     refused: SortedSet<(Origin, u64)>,
     /// The number of acknowledged writes.
@@ -21,7 +23,7 @@ pub struct ExactlyOnce {
 }
 
 impl ExactlyOnce {
-    /// An entry of the one history.
+    /// Checks a new entry of the committed history.
     pub fn committed(&mut self, entry: &Entry, verdict: Option<Verdict>) {
         if verdict == Some(Verdict::Applied) {
             let name = (entry.origin, entry.sequence);
@@ -32,13 +34,13 @@ impl ExactlyOnce {
             hold!(HONESTY, !self.refused.contains(&name), "batch {name:?} was refused and took effect");
         }
     }
-    /// A client was told that its batch took effect at `slot`.
+    /// Checks an acknowledgement that a batch took effect at `slot`.
     pub fn acknowledged(&mut self, origin: Origin, sequence: u64, slot: Slot) {
         let found = self.applied.get(&(origin, sequence));
         hold!(PROPERTY, found == Some(&slot), "batch {sequence} of {origin} was acknowledged at {slot}");
         self.acknowledged += 1;
     }
-    /// A client was told that its batch was certainly not appended.
+    /// Checks a refusal that says that a batch was certainly not appended.
     pub fn refused(&mut self, origin: Origin, sequence: u64) {
         let name = (origin, sequence);
         hold!(HONESTY, !self.applied.contains_key(&name), "batch {name:?} took effect and was refused");
@@ -53,7 +55,7 @@ mod tests {
     use crate::violation::violates;
 
     #[test]
-    fn a_batch_that_takes_effect_twice_is_told_by_its_number_and_by_its_content() {
+    fn a_batch_that_takes_effect_twice_is_reported_by_its_number_and_by_its_content() {
         let (mut seen, first) = (ExactlyOnce::default(), entry(1, 1, b"x"));
         seen.committed(&first, Some(Verdict::Applied));
         seen.committed(&Entry { slot: Slot(2), ..first.clone() }, Some(Verdict::Duplicate));
@@ -65,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_that_was_refused_and_takes_effect_is_told_in_either_order() {
+    fn a_batch_that_was_refused_and_takes_effect_is_reported_in_either_order() {
         let (mut seen, first) = (ExactlyOnce::default(), entry(1, 1, b"x"));
         let refused = Entry { sequence: 2, ..entry(1, 2, b"y") };
         seen.committed(&first, Some(Verdict::Applied));

@@ -14,12 +14,12 @@ pub fn is_asleep(engine: &Engine) -> bool {
     engine.is_quiescent() && engine.deadline().is_none()
 }
 
-/// `group` has had no request for `idle`, and still sends or has a timer.
+/// Checks a group that has had no request for `idle`, and still sends or has a timer.
 pub fn still_awake(group: GroupId, idle: Duration, describe: impl FnOnce() -> String) {
     hold!(PROPERTY, idle <= QUIESCE_WITHIN, "group {group} is not silent after {idle:?}{}", describe());
 }
 
-/// All groups of a shard are silent.
+/// Checks a shard whose groups are all silent.
 pub fn shard(node: NodeId, awake: usize, deadline: Option<Instant>) {
     hold!(PROPERTY, awake == 0, "node {node} counts {awake} idle groups as awake");
     hold!(PROPERTY, deadline.is_none(), "node {node} has a deadline on a shard whose groups are idle");

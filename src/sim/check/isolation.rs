@@ -10,12 +10,12 @@ use quorate_core::wire::{Message, Record};
 
 const PROPERTY: &str = "group-isolation";
 
-/// A shard has output for `group`, which it must host or have hosted.
+/// Checks that a shard with output for `group` hosts it or has hosted it.
 pub fn hosted(node: NodeId, group: GroupId, is_hosted: bool) {
     hold!(PROPERTY, is_hosted, "node {node} has output for group {group} on a shard that does not host it");
 }
 
-/// A message leaves in a group with this protocol and these members.
+/// Checks a message that is sent in a group with this protocol and these members.
 pub fn message(node: NodeId, sent: &Outgoing, protocol: ProtocolName, members: NodeSet) {
     let Outgoing { to, group, message } = sent;
     let is_own = match message {
@@ -31,7 +31,7 @@ pub fn message(node: NodeId, sent: &Outgoing, protocol: ProtocolName, members: N
     hold!(PROPERTY, is_member, "node {node} sends to {to}, which is not a member of group {group}");
 }
 
-/// A record is logged for a group with this protocol.
+/// Checks a record that is logged for a group with this protocol.
 pub fn record(node: NodeId, record: &Record, protocol: ProtocolName) {
     let is_own = match record {
         Record::Vote { .. } | Record::Entry { .. } | Record::Marker { .. } => protocol == ProtocolName::Raft,
@@ -43,7 +43,7 @@ pub fn record(node: NodeId, record: &Record, protocol: ProtocolName) {
     hold!(PROPERTY, is_own, "node {node} logs a record of another protocol: {record:?}");
 }
 
-/// The shard fails a request, which must be one that the group's clients wait for.
+/// Checks that a request that the shard fails is one that the group's clients wait for.
 pub fn answer(node: NodeId, group: GroupId, number: u64, is_awaited: bool) {
     hold!(
         PROPERTY,
@@ -52,7 +52,7 @@ pub fn answer(node: NodeId, group: GroupId, number: u64, is_awaited: bool) {
     );
 }
 
-/// A burst has ended that did not settle `group`, so the group's core must be where it was.
+/// Checks that the core of `group` is unchanged after a turn that handled only other groups.
 pub fn unsettled(node: NodeId, group: GroupId, is_unchanged: bool) {
     hold!(PROPERTY, is_unchanged, "group {group} changed on node {node} in a burst of other groups");
 }

@@ -1,4 +1,5 @@
-//! Leader Append-Only: "a leader never overwrites or deletes entries in its log; it only appends new entries" (thesis, figure 3.2).
+//! Leader Append-Only: "a leader never overwrites or deletes entries in its log; it only appends new entries"
+//! (Raft thesis, figure 3.2).
 
 use crate::host::replica::Replica;
 use crate::violation::hold;
@@ -8,15 +9,15 @@ use quorate_core::wire::Entry;
 
 const PROPERTY: &str = "leader-append-only";
 
-/// The logs of leaders as they were seen last.
+/// The end of each leader's log, as last observed.
 #[derive(Default)]
 pub struct LeaderAppendOnly {
-    /// By node: the life, the term that it led, and its newest slot.
+    /// By node: its incarnation, the term that it led, and its newest slot.
     led: SortedMap<NodeId, (u64, Term, Slot)>,
 }
 
 impl LeaderAppendOnly {
-    /// A node's core wrote `entry` in the burst that has just ended.
+    /// Checks an `entry` that a node's core wrote in the turn that has just ended.
     pub fn appended(&self, host: &Replica, core: &Raft, entry: &Entry) {
         if let Some(last) = self.last(host, core) {
             let Entry { slot, term, .. } = entry;
@@ -24,7 +25,7 @@ impl LeaderAppendOnly {
         }
     }
 
-    /// A burst of a node has ended.
+    /// Checks a node after its turn.
     pub fn observe(&mut self, host: &Replica, core: &Raft) {
         if let Some(last) = self.last(host, core) {
             hold!(
@@ -40,7 +41,7 @@ impl LeaderAppendOnly {
         }
     }
 
-    /// The newest slot of a node that leads the same term as before.
+    /// The node's last observed slot, if it still leads the same term in the same incarnation.
     fn last(&self, host: &Replica, core: &Raft) -> Option<Slot> {
         let (incarnation, term, last) = *self.led.get(&host.id())?;
         (core.is_leader() && (incarnation, term) == (host.incarnation, core.term())).then_some(last)
@@ -55,7 +56,7 @@ mod tests {
     use crate::violation::violates;
 
     #[test]
-    fn a_leader_that_writes_a_slot_again_or_has_lost_one_is_told() {
+    fn a_leader_that_writes_a_slot_again_or_has_lost_one_is_reported() {
         let (mut leader, mut seen) = (Leader::new(), LeaderAppendOnly::default());
         let mut host = hosts(ProtocolName::Raft, 1).remove(0);
         let before = leader.core.clone();

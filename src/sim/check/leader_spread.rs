@@ -6,7 +6,7 @@ use quorate_core::base::{GroupId, NodeId, NodeSet};
 
 const PROPERTY: &str = "leaders-are-spread";
 
-/// `node` follows `leader` in an idle group whose preferred member is at `offset`.
+/// Checks the `leader` that `node` follows in an idle group whose preferred member is at `offset`.
 pub fn check(node: NodeId, group: GroupId, leader: Option<NodeId>, members: NodeSet, offset: usize) {
     let preferred = members.iter().nth(offset % members.len());
     hold!(

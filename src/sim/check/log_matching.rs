@@ -1,5 +1,6 @@
-//! Log Matching: "if two logs contain an entry with the same index and term, then the logs are identical in all entries up through
-//! the given index" (thesis, figure 3.2). Equivalently, by induction: slot and term name one content and one predecessor's term.
+//! Log Matching: "if two logs contain an entry with the same index and term, then the logs are identical in
+//! all entries up through the given index" (Raft thesis, figure 3.2). By induction, it is enough to check
+//! that a slot and a term determine the entry's content and its predecessor's term.
 
 use crate::machine::digest;
 use crate::violation::hold;
@@ -16,10 +17,10 @@ pub struct LogMatching {
 }
 
 impl LogMatching {
-    /// `entry` was appended to the log of `raft`.
+    /// Checks an `entry` that was appended to the log of `raft`.
     pub fn observe(&mut self, raft: &Raft, entry: &Entry) {
         let content = digest(entry);
-        // Within a burst it may have been cut again: then its predecessor is not to be seen any more.
+        // The entry may have been truncated again within the same turn. Its predecessor is then unknown.
         let log = raft.log();
         let is_there = log.term_at(entry.slot) == Some(entry.term);
         let before = log.term_at(entry.slot.prev()).filter(|_| is_there);
@@ -43,7 +44,7 @@ mod tests {
     use crate::violation::violates;
 
     #[test]
-    fn one_slot_and_term_with_two_contents_or_two_predecessors_is_told() {
+    fn one_slot_and_term_with_two_contents_or_two_predecessors_is_reported() {
         let mut seen = LogMatching::default();
         for _ in 0..2 {
             seen.observe(&with_log(&[1, 2]), &entry(2, 2, b"x"));

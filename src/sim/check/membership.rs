@@ -1,4 +1,5 @@
-//! Durability across configurations (thesis 4.3). The quorums here come from the committed history, not from a core.
+//! Checks durability across membership changes (Raft thesis 4.3), and the rules for witnesses. The quorums
+//! here come from the committed history, not from a protocol core.
 
 use super::durability;
 use crate::host::replica::Replica;
@@ -18,8 +19,9 @@ pub fn is_quorum(membership: &Membership, nodes: NodeSet) -> bool {
     is_majority(membership.voters()) && (!membership.is_joint() || is_majority(membership.outgoing))
 }
 
-/// An entry is committed, and `now` is the configuration that the history has at its slot, with the slot of that. The final
-/// configuration may commit what follows a joint one, so the old voters are needed for the joint entry only.
+/// Checks that a committed entry is on a quorum of disks. `now` is the history's configuration at the entry's
+/// slot, with the slot of that configuration. The final configuration may commit the entries after a joint
+/// one, so the old voters are needed only for the joint entry itself.
 pub fn check_durable(
     hosts: &[impl AsRef<Replica>],
     now: Option<&(Slot, Membership)>,
@@ -33,8 +35,8 @@ pub fn check_durable(
     }
 }
 
-/// A voting witness discards the entries up to this one. Every quorum must still include a disk with their content, or one failure
-/// could lose an acknowledged write.
+/// Checks a voting witness that discards the entries up to `slot`. Every quorum must still include a disk
+/// with their content, or one failure could lose an acknowledged write.
 pub fn check_marker(
     hosts: &[impl AsRef<Replica>],
     now: &Membership,
@@ -51,7 +53,7 @@ pub fn check_marker(
     hold!(PROPERTY, !is_quorum(now, lacking), "witness {id} discards slot {slot}, which a quorum then lacks");
 }
 
-/// A burst of a witness has ended. It may lead a term.
+/// Checks that a witness applies and proposes nothing in a turn. `leads` is the term that it leads, if any.
 pub fn check_stateless(id: NodeId, leads: Option<Term>, effects: &Effects) {
     let commits = effects.decided.iter().any(|decided| matches!(decided, Decided::Commit { .. }));
     hold!(STATELESS, !commits, "witness {id} feeds a state machine");

@@ -59,22 +59,22 @@ pub struct Checks {
     honeybadger: ReplicaChecks,
     monotonic_commit: monotonic_commit::MonotonicCommit,
     state_digest: state_digest::StateDigest,
-    /// Nodes that lie: nothing is demanded of them.
+    /// The Byzantine nodes, of which nothing is required.
     corrupted: NodeSet,
-    /// What happened along the way.
+    /// The situations that the run has reached.
     pub coverage: Coverage,
     /// The checker that knows which commands clients submitted.
     pub validity: validity::Validity,
-    /// The one history.
+    /// The checker that holds the committed history.
     pub state_machine_safety: state_machine_safety::StateMachineSafety,
-    /// What clients were told about writes.
+    /// The checker of the results of writes.
     pub exactly_once: exactly_once::ExactlyOnce,
-    /// What clients saw, in real time.
+    /// The checker of the real-time order of the clients' results.
     pub linearizability: linearizability::Linearizability,
 }
 
 impl Checks {
-    /// Those of a cluster whose nodes have this in common.
+    /// Creates the checkers for a cluster with these settings.
     pub fn of(common: &Common) -> Checks {
         Checks {
             common: common.clone(),
@@ -98,12 +98,13 @@ impl Checks {
         self.corrupted = corrupted;
         self.pbft.expect_proofs(corrupted);
     }
-    /// Against whom a correct node has proof.
+    /// The nodes against which a correct node has proof.
     pub fn proven_faulty(&self) -> NodeSet {
         self.pbft.proven_faulty()
     }
 
-    /// The operator's request for a Raft configuration. The leader may append its target too.
+    /// Builds the operator's request for a Raft configuration, and registers it as valid. The leader may
+    /// append the final configuration too, so that is registered as well.
     pub(crate) fn reconfiguration(&mut self, next: Membership) -> Batch {
         let [target, next] =
             [next.target(), next].map(|it| ReconfigRequest::immediate(ClusterId::default(), it).batch(1));
@@ -111,7 +112,7 @@ impl Checks {
         next
     }
 
-    /// A burst of node `at` has ended with `effects`, none of which has left yet.
+    /// Checks the `effects` of a turn of node `at`, before any of them is carried out.
     pub fn check_turn(&mut self, hosts: &[Host], at: usize, effects: &Effects) {
         let host = &hosts[at];
         bounded_queues::check_gate(host.id(), host.shard.held(), self.common.nodes * self.common.window());
@@ -154,7 +155,8 @@ impl Checks {
         let history = self.state_machine_safety.reference();
         if let Some((_, now)) = history.members.now() {
             for (_, record) in &effects.records {
-                // The history learns of a commit from a core that hands it to its store, which can be later.
+                // The history learns of a commit only when a core passes it to its store, which can be later
+                // than the marker.
                 if let Record::Marker { slot, term, .. } = record
                     && *slot <= history.applied
                 {
@@ -229,7 +231,7 @@ impl Checks {
         }
     }
 
-    /// Node `host` has applied up to `slot`.
+    /// Checks the state of `host`, which has applied up to `slot`.
     pub fn applied(&mut self, host: &Replica, slot: Slot) {
         self.state_machine_safety.applied(host, slot);
         self.state_digest.applied(host);

@@ -1,5 +1,6 @@
-//! Monotonicity of what Raft keeps: "current term numbers increase monotonically over time" (thesis 3.3), also over a crash; and
-//! "index of highest log entry known to be replicated ... increases monotonically" (figure 3.1, matchIndex), as does a log's floor.
+//! Checks that Raft's state never goes back. "Current term numbers increase monotonically over time" (Raft
+//! thesis 3.3), also across a crash. The "index of highest log entry known to be replicated ... increases
+//! monotonically" (figure 3.1, matchIndex), and so does a log's compaction index.
 
 use crate::host::replica::Replica;
 use crate::violation::hold;
@@ -18,14 +19,14 @@ struct Seen {
     matched: Vec<((NodeId, u32), Slot)>,
 }
 
-/// Each node as it was seen last.
+/// Each node's state, as last observed.
 #[derive(Default)]
 pub struct Monotonic {
     seen: SortedMap<NodeId, Seen>,
 }
 
 impl Monotonic {
-    /// Compares a node with how it was seen last in the same life.
+    /// Compares a node with its last observed state in the same incarnation.
     pub fn observe(&mut self, host: &Replica, core: &Raft) {
         let (id, seen) = (host.id(), self.seen.entry(host.id()).or_default());
         let (term, compacted) = (core.term(), core.log().compacted().slot);

@@ -1,5 +1,6 @@
-//! Monotonic commit: what a node holds to be decided, and what its store has applied, only rise (thesis, figure 3.1: commitIndex and
-//! lastApplied are "initialized to 0, increases monotonically"), and nothing is applied that is not decided.
+//! Monotonic commit: a node's commit index and its store's applied index only rise (Raft thesis, figure 3.1:
+//! commitIndex and lastApplied are "initialized to 0, increases monotonically"), and nothing is applied that
+//! is not committed.
 
 use crate::host::replica::Replica;
 use crate::violation::hold;
@@ -7,7 +8,7 @@ use quorate_core::base::{NodeId, Slot, SortedMap};
 
 const PROPERTY: &str = "monotonic-commit";
 
-/// Each node as it was seen last: life, commit, applied.
+/// Each node's incarnation, commit index and applied index, as last observed.
 #[derive(Default)]
 pub struct MonotonicCommit {
     seen: SortedMap<NodeId, (u64, Slot, Slot)>,

@@ -1,5 +1,6 @@
-//! One vote a term: "each server will vote for at most one candidate in a given term" (thesis 3.4), and keeps it through a crash:
-//! votedFor is "updated on stable storage before responding" (figure 3.1). So over all lives of a node no vote changes within a term.
+//! One vote per term: "each server will vote for at most one candidate in a given term" (Raft thesis 3.4),
+//! and keeps it through a crash: votedFor is "updated on stable storage before responding" (figure 3.1). So
+//! no vote changes within a term, across all incarnations of a node.
 
 use crate::host::replica::Replica;
 use crate::violation::hold;
@@ -11,14 +12,14 @@ const PROPERTY: &str = "one-vote";
 /// Records every vote, to check that no replica votes twice in a term.
 #[derive(Default)]
 pub struct OneVote {
-    /// Those that were free to leave, of all lives.
+    /// The votes that were sent, in any incarnation, by term and voter.
     granted: SortedMap<(Term, NodeId), NodeId>,
-    /// By node: life, term and vote as they were seen last.
+    /// By node: its incarnation, term and vote, as last observed.
     held: SortedMap<NodeId, (u64, Term, Option<NodeId>)>,
 }
 
 impl OneVote {
-    /// What a node holds its vote to be now. Within a life it does not change but to a newer term.
+    /// Checks a node's current vote. Within an incarnation, a vote changes only with the term.
     pub fn holds(&mut self, host: &Replica, core: &Raft) {
         let now = (host.incarnation, core.term(), core.vote());
         let before = self.held.insert(host.id(), now).unwrap_or(now);
@@ -34,7 +35,7 @@ impl OneVote {
         );
     }
 
-    /// A vote is free to leave: over all lives of `voter` it is the only one in `term`.
+    /// Checks a vote that is sent. It must be the only one of `voter` in `term`, across all incarnations.
     pub fn granted(&mut self, term: Term, voter: NodeId, candidate: NodeId) {
         let first = *self.granted.entry((term, voter)).or_insert(candidate);
         hold!(PROPERTY, first == candidate, "{voter} votes for {first} and {candidate} in term {term}");
@@ -55,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vote_that_changes_within_a_term_is_told() {
+    fn a_vote_that_changes_within_a_term_is_reported() {
         let (host, mut seen) = (&hosts(ProtocolName::Raft, 1)[0], OneVote::default());
         for (term, vote) in [(1, None), (1, Some(2)), (1, Some(2)), (2, Some(3))] {
             seen.holds(host, &voter(term, vote));
@@ -64,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_vote_of_a_term_is_told_in_whatever_life() {
+    fn a_second_vote_of_a_term_is_reported_in_any_incarnation() {
         let mut seen = OneVote::default();
         for (term, candidate) in [(1, 2), (1, 2), (2, 3)] {
             seen.granted(Term(term), NodeId(1), NodeId(candidate));

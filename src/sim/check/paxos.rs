@@ -50,7 +50,7 @@ pub(super) struct PaxosChecks {
 }
 
 impl PaxosChecks {
-    /// A burst of a replica has ended.
+    /// Checks a replica after its turn.
     pub fn check_turn(
         &mut self,
         host: &Replica,
@@ -102,7 +102,8 @@ impl PaxosChecks {
         }
     }
 
-    /// `entry` extends the history, after which `members` is its newest membership. A change of voters governs `alpha` slots later.
+    /// Checks an `entry` that extends the history, whose newest membership is then `members`. A change of
+    /// voters takes effect `alpha` slots later.
     pub fn committed(
         &mut self,
         hosts: &[impl AsRef<Replica>],
@@ -138,7 +139,8 @@ impl PaxosChecks {
     }
 }
 
-/// A message is free to leave. A replica may also acknowledge a slot that it knows to be chosen.
+/// Checks that the promise or acceptance in a sent message is on disk. A replica may also acknowledge a slot
+/// that it knows to be chosen.
 fn is_durable(id: NodeId, disk: &AcceptorHistory, message: &Message) {
     let ballot = message.ballot;
     match message.kind {

@@ -1,6 +1,11 @@
-//! What a correct PBFT replica promises: it casts no vote that its disk would not tell it again (durable before it speaks), it never says
-//! two things in one place, whatever its lives (at most one value a view and slot), it calls prepared, decided and stable only what a
-//! quorum stands behind (TOCS 2002, 4.3), equal slots have equal states, and what it holds stays bounded whatever others say.
+//! Checks the invariants of correct PBFT replicas:
+//!
+//! - A replica sends a vote only after it is durable.
+//! - It votes for at most one value in each view and slot, across all incarnations.
+//! - It treats a value as prepared or decided, and a checkpoint as stable, only with a quorum (Castro and
+//!   Liskov, TOCS 2002, 4.3).
+//! - Replicas have equal states at equal slots.
+//! - A replica's memory stays bounded, whatever the others send.
 
 use crate::coverage::{Coverage, Reached};
 use crate::host::replica::Replica;
@@ -24,27 +29,28 @@ const HELD: &str = "pbft-decided-is-held";
 const ACCOUNTABLE: &str = "pbft-no-correct-replica-is-convicted";
 const BOUNDED: &str = "pbft-bounded-memory";
 
-/// The checkers that know PBFT's words. They hear only correct replicas.
+/// The checkers of PBFT's messages. They observe only correct replicas.
 #[derive(Default)]
 pub struct PbftChecks {
     accepted: SortedMap<(NodeId, View, Slot), Digest>,
     assigned: SortedMap<(View, Slot), Digest>,
     prepared: SortedMap<(View, Slot), Digest>,
-    /// The state at each checkpoint, and who has said so.
+    /// The state digest at each checkpoint, and the replicas that have voted for it.
     states: SortedMap<Slot, (Digest, NodeSet)>,
-    /// Views that have begun, and the checkpoints that they began with, where `f + 1` had forgotten what lies below: whoever enters such a
-    /// view knows that a quorum has been there, and vouches for it from then on.
+    /// Each view that has begun, with its starting checkpoint if `f + 1` of its view-change messages had that
+    /// or a later one as stable, and zero otherwise. A replica that enters such a view knows that a quorum
+    /// has reached the checkpoint, and treats it as stable.
     begun: SortedMap<View, Slot>,
-    /// The newest stable checkpoint of each that was looked at.
+    /// Each replica's newest stable checkpoint that was checked.
     stable: SortedMap<NodeId, Slot>,
     byzantine: NodeSet,
     proven_faulty: NodeSet,
-    /// The last slot before each epoch, who is in it, and how many must agree.
+    /// For each epoch: the last slot before it, its members and its quorum.
     epochs: SortedMap<u64, (Slot, NodeSet, Quorum)>,
 }
 
 impl PbftChecks {
-    /// A burst of a correct node has ended.
+    /// Checks a correct node after its turn.
     pub fn check_turn(
         &mut self,
         hosts: &[impl AsRef<Replica>],
@@ -65,20 +71,20 @@ impl PbftChecks {
         self.is_stable(host, core);
         is_bounded(host.id(), core.held(), core.options().window as usize, core.quorum().n());
         if core.is_active() {
-            is_short(host.id(), core.held_bytes(), core.options());
+            check_bytes_bounded(host.id(), core.held_bytes(), core.options());
         }
     }
 
-    /// These nodes lie: proofs against them are to be expected, and their words count for nothing.
+    /// Sets the Byzantine nodes. Proofs against them are expected, and their messages are not checked.
     pub fn expect_proofs(&mut self, byzantine: NodeSet) {
         self.byzantine = byzantine;
     }
-    /// Against whom there is proof.
+    /// The nodes against which a correct replica has proof.
     pub fn proven_faulty(&self) -> NodeSet {
         self.proven_faulty
     }
 
-    /// The correct replica `id`, of any Byzantine-tolerant protocol, has proof against these.
+    /// Checks the proofs that the correct replica `id` holds, under any Byzantine-tolerant protocol.
     pub(super) fn check_proofs(
         &mut self,
         id: NodeId,
@@ -90,7 +96,8 @@ impl PbftChecks {
         }
     }
 
-    /// `id` has proof against `node`. True if this is new.
+    /// Checks that `node`, against which `id` has proof, is Byzantine. Returns true if this is the first
+    /// proof against it.
     fn check_proof(&mut self, id: NodeId, node: NodeId, kind: &str) -> bool {
         hold!(ACCOUNTABLE, self.byzantine.contains(node), "node {id} convicts {node} by {kind}");
         self.proven_faulty.insert(node)
@@ -114,7 +121,7 @@ impl PbftChecks {
                 self.votes(hosts, host, *phase, *view, votes);
             }
             Message::Collected(Collected { phase, view, certificates }) => {
-                // Prepares that it passes on stand for its own.
+                // A prepare certificate that the replica forwards counts as its own prepare.
                 let has_own_mac = |one: &Certificate| one.macs.iter().any(|(voter, _)| *voter == id);
                 let is_own = |one: &&Certificate| *phase == Phase::Prepare || has_own_mac(one);
                 let votes: Vec<Vote> = certificates.iter().filter(is_own).map(|one| one.vote).collect();
@@ -130,7 +137,8 @@ impl PbftChecks {
         }
     }
 
-    /// What a primary signs after it has assigned it is what it has assigned. Others pass its words on, or ask for them.
+    /// Checks that the proposals that a primary signs afterwards are those that it has assigned. Other
+    /// replicas only forward or request signed proposals.
     fn signed(&mut self, host: &Replica, proposals: &Body) {
         let proposals = SignedProposals::decode(proposals.bytes()).expect("a correct replica's");
         let (_, members, _) = self.epochs[&proposals.view.epoch()];
@@ -179,11 +187,12 @@ impl PbftChecks {
 }
 
 impl PbftChecks {
-    /// What prepared was accepted by a quorum, so by that many less the liars.
+    /// Checks that a prepared value was accepted by a quorum, of which the Byzantine nodes may be a part.
     fn is_certified(&self, hosts: &[impl AsRef<Replica>], host: &Replica, view: View, vote: Vote) {
         let (_, members, quorum) = self.epochs[&view.epoch()];
         let primary = primary(host, members, view);
-        // A primary has accepted what its new-view begins with once it has entered that view.
+        // Once a primary has entered its view, it counts as having accepted the values of its new-view
+        // message.
         let leads = |other: &Replica| primary == Some(other.id());
         let entered = |other: &Replica| leads(other) && 0 < view.number() && view <= other.disk.view();
         let accepts = |other: &&Replica| other.disk.said(view, vote, false) || entered(other);
@@ -192,7 +201,7 @@ impl PbftChecks {
         hold!(CERTIFICATES, enough, "node {id} says that slot {slot} prepared, which {accepted} accepted");
     }
 
-    /// A view has begun here.
+    /// Records the starting checkpoint of the replica's view, if the view is new.
     fn begins(&mut self, core: &Pbft) {
         if let Some(new_view) = core.new_view().filter(|_| !self.begun.contains_key(&core.view())) {
             let changes: Vec<&Change> = new_view.changes.iter().collect();
@@ -203,7 +212,9 @@ impl PbftChecks {
         }
     }
 
-    /// What is stable was said by a quorum, this node among them, or lies below what was: equal histories came to equal states.
+    /// Checks a replica's new stable checkpoint. Its state must equal that of the others. A quorum that
+    /// includes this replica must have voted for it or for a later checkpoint, unless a view began at or
+    /// above it.
     fn is_stable(&mut self, host: &Replica, core: &Pbft) {
         let (id, stable) = (host.id(), core.stable());
         if self.stable.insert(id, stable.slot) == Some(stable.slot) || stable.slot == Slot::ZERO {
@@ -220,8 +231,8 @@ impl PbftChecks {
         hold!(CERTIFICATES, enough, "slot {} is stable at node {id}, and {said} have said so", stable.slot);
     }
 
-    /// A decided value prepared at a quorum in one view, or all have accepted it in one, and it is on the disks of so many that all may lose
-    /// power.
+    /// Checks a decided value. A quorum must have prepared it in one view, or all replicas must have accepted
+    /// it in one view. It must also be on enough disks to survive a power failure of all nodes.
     pub fn is_held(&self, hosts: &[impl AsRef<Replica>], entry: &Entry) {
         let quorum = self.quorum_at(entry.slot);
         let most = |prepared: bool| {
@@ -246,7 +257,7 @@ impl PbftChecks {
         }
     }
 
-    /// How many must agree in the epoch that a slot belongs to.
+    /// The quorum of the epoch that a slot belongs to.
     fn quorum_at(&self, slot: Slot) -> Quorum {
         let before = self.epochs.values().rev().find(|(base, ..)| *base < slot);
         before.expect("the first epoch begins below every slot").2
@@ -263,7 +274,7 @@ fn primary(host: &Replica, members: NodeSet, view: View) -> Option<NodeId> {
     members.iter().nth((view.number() as usize + host.leader_offset.unwrap_or(0)) % members.len())
 }
 
-/// Two correct replicas never say different digests there.
+/// Checks that correct replicas never send different digests for `key`.
 fn once<K: Ord + std::fmt::Debug + Copy>(
     seen: &mut SortedMap<K, Digest>,
     key: K,
@@ -288,28 +299,32 @@ fn durable(host: &Replica, view: View, vote: Vote, prepared: bool) {
     }
 }
 
-/// Slots and batches in memory: a few windows of the one, a limit a node of the other.
+/// Checks the slots and batches in memory. Slots are limited to a few windows, and batches to a fixed number
+/// for each node.
 fn is_bounded(id: NodeId, (places, pending): (usize, usize), window: usize, nodes: usize) {
-    let places_max = PLACES_OF_WINDOW * window;
+    let places_max = WINDOWS_MAX * window;
     hold!(BOUNDED, places <= places_max, "node {id} holds {places} slots of windows of {window}");
-    // Those of its members, and of the operator.
+    // The batches come from the members, and from the operator.
     let pending_max = PENDING_PER_NODE * (nodes + 1);
     hold!(BOUNDED, pending <= pending_max, "node {id} waits for {pending} batches");
 }
 
-/// Bytes of values in memory. What a view begins with is not counted: its primary needs all of it, however much that is.
-fn is_short(id: NodeId, (past, open, longest): (usize, usize, usize), options: &Options) {
+/// Checks the bytes of values in memory. The values with which a view begins are not counted, because its
+/// primary needs all of them, however large they are.
+fn check_bytes_bounded(id: NodeId, (past, open, longest): (usize, usize, usize), options: &Options) {
     let past_max = options.cache_bytes_max;
     hold!(BOUNDED, past <= past_max, "node {id} holds {past} bytes of executed values, more than {past_max}");
-    // Beside those that find room: what one peer alone calls decided, and one value that is executed next, in as many variants as are kept.
+    // Beyond the budget, a replica may hold the values that a single peer reports as decided, and each kept
+    // variant of the value that is executed next.
     let shown_max = 2 * options.message_bytes_max + longest;
     let open_max = OPEN_OF_BACKUP * options.open_bytes_max + shown_max + VALUES_MAX * longest;
     hold!(BOUNDED, open <= open_max, "node {id} holds {open} bytes of open values, more than {open_max}");
 }
 
-/// So many windows of slots may be in memory: those executed and not stable, those under agreement, those that others call decided.
-const PLACES_OF_WINDOW: usize = 4;
-/// So many batches of one node may be waited for.
+/// The most windows of slots in memory: slots that are executed but not stable, slots under agreement, and
+/// slots that others report as decided.
+const WINDOWS_MAX: usize = 4;
+/// The most pending batches of one node.
 const PENDING_PER_NODE: usize = 512;
 
 #[cfg(test)]
@@ -336,7 +351,7 @@ mod tests {
     fn vote(slot: u64, text: &'static [u8]) -> Vote {
         Vote { slot: Slot(slot), digest: digest(&entry(0, slot, text)) }
     }
-    /// The node's disk holds these notes.
+    /// Writes these notes to the node's disk.
     fn write(host: &mut Host, notes: Vec<Note>) {
         let records =
             (1..).zip(notes).map(|(at, note)| (Ticket(at), Record::Pbft { group: GROUP_ONE, note }));
@@ -345,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_that_is_not_on_the_disk_is_told() {
+    fn a_vote_that_is_not_on_the_disk_is_reported() {
         let ((mut hosts, mut checks), vote) = (four(), vote(1, b"x"));
         let prepare = Message::Prepare { view: VIEW, votes: vec![vote] };
         let mut say = |hosts: &[Host], message| checks.said(hosts, &hosts[0], message);
@@ -361,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn two_values_of_a_replica_at_a_slot_are_told() {
+    fn two_values_of_a_replica_at_a_slot_are_reported() {
         let (mut hosts, mut checks) = four();
         let both = [vote(1, b"x"), vote(1, b"y")];
         write(&mut hosts[0], both.map(|vote| Note::Assigned { view: VIEW, vote }).into());
@@ -371,7 +386,7 @@ mod tests {
     }
 
     #[test]
-    fn checkpoints_that_differ_are_told() {
+    fn checkpoints_that_differ_are_reported() {
         let (hosts, mut checks) = four();
         let say = |vote| Message::Checkpoint { vote, signature: Default::default(), kept: false };
         checks.said(&hosts, &hosts[0], &say(vote(8, b"x")));
@@ -381,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn a_decided_value_that_too_few_hold_is_told() {
+    fn a_decided_value_that_too_few_hold_is_reported() {
         let ((mut hosts, checks), decided) = (four(), entry(0, 1, b"x"));
         let vote = vote(1, b"x");
         let pre_prepared = Note::PrePrepared { view: VIEW, entry: decided.clone() };
@@ -405,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn proof_against_a_correct_replica_is_told() {
+    fn proof_against_a_correct_replica_is_reported() {
         let mut checks = PbftChecks::default();
         checks.expect_proofs(NodeSet::from_iter([NodeId(4)]));
         assert!(checks.check_proof(NodeId(1), NodeId(4), "equivocation"));
@@ -416,15 +431,15 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_that_keeps_more_than_its_limits_is_told() {
-        is_bounded(NodeId(1), (PLACES_OF_WINDOW * 8, PENDING_PER_NODE * 5), 8, 4);
-        violates("pbft-bounded-memory", || is_bounded(NodeId(1), (PLACES_OF_WINDOW * 8 + 1, 0), 8, 4));
+    fn a_replica_that_keeps_more_than_its_limits_is_reported() {
+        is_bounded(NodeId(1), (WINDOWS_MAX * 8, PENDING_PER_NODE * 5), 8, 4);
+        violates("pbft-bounded-memory", || is_bounded(NodeId(1), (WINDOWS_MAX * 8 + 1, 0), 8, 4));
         violates("pbft-bounded-memory", || is_bounded(NodeId(1), (0, PENDING_PER_NODE * 5 + 1), 8, 4));
         let (cache_bytes_max, open_bytes_max, message_bytes_max) = (100, 50, 10);
         let options = Options { cache_bytes_max, open_bytes_max, message_bytes_max, ..Options::default() };
         let open_max = 2 * 50 + 2 * 10 + (1 + VALUES_MAX) * 3;
-        is_short(NodeId(1), (100, open_max, 3), &options);
-        violates("pbft-bounded-memory", || is_short(NodeId(1), (101, 0, 0), &options));
-        violates("pbft-bounded-memory", || is_short(NodeId(1), (0, open_max + 1, 3), &options));
+        check_bytes_bounded(NodeId(1), (100, open_max, 3), &options);
+        violates("pbft-bounded-memory", || check_bytes_bounded(NodeId(1), (101, 0, 0), &options));
+        violates("pbft-bounded-memory", || check_bytes_bounded(NodeId(1), (0, open_max + 1, 3), &options));
     }
 }

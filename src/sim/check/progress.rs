@@ -1,6 +1,7 @@
-//! Progress: "if a majority of the servers are operational and can communicate with each other" the cluster is available (thesis 2.1,
-//! 3.4), and all replicas become equal. Who has no majority may wait: that is no failure (the L1 of Lamport's "safety and liveness" is
-//! demanded only where the model grants it). Whatever was asked ends all the same, with an answer or an error.
+//! Progress: "if a majority of the servers are operational and can communicate with each other" the cluster
+//! is available (Raft thesis 2.1, 3.4), and all replicas become equal. Nodes without a majority may wait,
+//! because liveness (the L1 of Lamport's "safety and liveness") is required only where the model grants it.
+//! Even without a majority, every request must end with an answer or an error.
 
 use crate::host::replica::Replica;
 use crate::machine::Machine;
@@ -8,18 +9,19 @@ use crate::violation::fail;
 
 const PROPERTY: &str = "progress";
 
-/// What may be demanded of nodes that hear each other and nobody else.
+/// The progress that is required of a set of nodes that reach only each other.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Right {
-    /// There are none.
+    /// The set is empty.
     Nobody,
-    /// They are no majority: they may wait for the others, but must end what clients asked for.
+    /// The nodes are no quorum. They may wait for the others, but must answer or fail their clients'
+    /// requests.
     ToWait,
-    /// They are a majority: if they make no progress they are stuck.
+    /// The nodes are a quorum, and must make progress.
     ToProgress,
 }
 
-/// What may be demanded of the nodes `part`, as bits, of a cluster in which `quorum` nodes must agree.
+/// The progress that is required of the nodes in the bit mask `part`, if `quorum` nodes must agree.
 pub fn right_of(part: u64, quorum: usize) -> Right {
     match part.count_ones() as usize {
         0 => Right::Nobody,
@@ -33,7 +35,7 @@ pub fn is_equal(host: &Replica, reference: &Machine) -> bool {
     host.is_up && host.machine.applied == reference.applied && host.machine == *reference
 }
 
-/// Like `stuck`, given a description of each running replica.
+/// Reports that the nodes of `part` make no progress, with a description of each running replica.
 pub(crate) fn stuck(
     replicas: impl Iterator<Item = String>,
     reference: &Machine,

@@ -1,6 +1,6 @@
-//! Promises: "a server ... persists its current term and vote" and entries "before responding" (thesis 3.8, figure 3.1: "updated on
-//! stable storage before responding to RPCs"). So nothing that leaves a node speaks of a vote or an entry that a power failure now
-//! would undo.
+//! Checks that Raft's votes and acknowledgements are durable: "a server ... persists its current term and
+//! vote" and entries "before responding" (Raft thesis 3.8, figure 3.1: "updated on stable storage before
+//! responding to RPCs"). So no sent message refers to a vote or an entry that a power failure would now undo.
 
 use crate::host::replica::Replica;
 use crate::violation::hold;
@@ -10,13 +10,13 @@ use quorate_core::wire::raft::{AppendOutcome, Message};
 
 const PROPERTY: &str = "promises";
 
-/// Looks at a message of `host` that is free to leave for `to`.
+/// Checks a message that `host` sends to `to`.
 pub fn check(host: &Replica, core: &Raft, to: NodeId, message: &Message) {
     let promised = match message {
         Message::Vote { term, pre: false, .. } => Some((*term, host.id())),
         Message::VoteReply { term, granted: true, pre: false } => Some((*term, to)),
-        // What was acknowledged to the leader of an earlier term was durable then, and may have been cut since: the answer is late,
-        // not false.
+        // An entry that was acknowledged to the leader of an earlier term was durable then, and may have been
+        // truncated since. Such a reply is late, not false.
         Message::AppendReply { term, outcome: AppendOutcome::Matched { slot }, .. }
             if *term == core.term() =>
         {

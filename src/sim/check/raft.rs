@@ -1,4 +1,4 @@
-//! What Raft promises (thesis, figure 3.2), looked at after every burst of every node.
+//! Checks Raft's safety properties (Raft thesis, figure 3.2) after every turn of every node.
 
 use super::{
     election_safety, leader_append_only, leader_completeness, log_matching, membership, monotonic, one_vote,
@@ -11,7 +11,7 @@ use quorate_core::base::{NodeId, Slot, SortedMap};
 use quorate_core::wire::{Entry, Message, Record, raft};
 use quorate_replica::replica::Effects;
 
-/// The checkers that know Raft's words.
+/// The checkers of Raft's state and messages.
 #[derive(Default)]
 pub struct RaftChecks {
     election_safety: election_safety::ElectionSafety,
@@ -21,12 +21,12 @@ pub struct RaftChecks {
     log_matching: log_matching::LogMatching,
     leader_completeness: leader_completeness::LeaderCompleteness,
     monotonic: monotonic::Monotonic,
-    /// By node: its life, and the newest slot that it wrote.
+    /// By node: its incarnation, and the newest slot that it wrote.
     newest: SortedMap<NodeId, (u64, Slot)>,
 }
 
 impl RaftChecks {
-    /// A burst of a node has ended.
+    /// Checks a node after its turn.
     pub fn check_turn(&mut self, host: &Replica, core: &Raft, effects: &Effects, coverage: &mut Coverage) {
         self.monotonic.observe(host, core);
         self.one_vote.entry(host.generation).or_default().holds(host, core);
@@ -69,7 +69,7 @@ impl RaftChecks {
         }
     }
 
-    /// An entry at or below the newest slot that the node had in this life cuts what stood there.
+    /// Counts a truncation: an entry at or below the newest slot that the node wrote in this incarnation.
     fn cuts(&mut self, host: &Replica, entry: &Entry, coverage: &mut Coverage) {
         let newest = self.newest.entry(host.id()).or_default();
         if newest.0 == host.incarnation && entry.slot <= newest.1 {
@@ -78,7 +78,7 @@ impl RaftChecks {
         *newest = (host.incarnation, entry.slot);
     }
 
-    /// A node says that `entry` is committed, for the first time anywhere.
+    /// Records the first report of `entry` as committed.
     pub fn committed(&mut self, core: &Raft, entry: &Entry, coverage: &mut Coverage) {
         if core.is_leader() && entry.term < core.term() {
             coverage.saw(Reached::OlderTerm);

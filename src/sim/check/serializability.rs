@@ -17,7 +17,7 @@ pub(crate) struct Observed {
     pub versions: Vec<(usize, u64)>,
 }
 
-/// Removes a transaction that nothing precedes, until none is left.
+/// Searches for a serial order, by repeatedly removing a transaction that no other must precede.
 pub(crate) fn check(history: &[Observed]) {
     let mut positions = SortedMap::<(usize, u64, bool), usize>::new();
     for (one, (key, version)) in history.iter().flat_map(|one| one.versions.iter().map(move |it| (one, it))) {

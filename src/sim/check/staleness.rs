@@ -1,5 +1,5 @@
-//! Bounded staleness: a read with the bound b sees everything that any client was shown more than b before the read began. The times are
-//! the world's, not those of any node's clock.
+//! Bounded staleness: a read with the bound b sees everything that any client had seen more than b before the
+//! read began. The times are the simulator's true time, not those of any node's clock.
 
 use crate::violation::hold;
 use quorate_core::base::{Instant, Slot};
@@ -15,18 +15,18 @@ pub(crate) struct Staleness {
 }
 
 impl Staleness {
-    /// A client gets an answer from the state at `slot`.
+    /// Records that a client gets an answer from the state at `slot`.
     pub fn show(&mut self, now: Instant, slot: Slot) {
         if self.shown.last().is_none_or(|(_, last)| *last < slot) {
             self.shown.push((now, slot));
         }
     }
-    /// What a read that begins now must see.
+    /// The slot that a read that begins now must see.
     pub fn invoked(&self, now: Instant, bound: Duration) -> Slot {
         let old = self.shown.partition_point(|(at, _)| bound < now.since(*at));
         old.checked_sub(1).map_or(Slot::ZERO, |index| self.shown[index].1)
     }
-    /// A bounded read is answered from the state at `slot`.
+    /// Checks the answer to a bounded read of the state at `slot`.
     pub fn read(&self, invoked: Slot, slot: Slot) {
         hold!(
             PROPERTY,

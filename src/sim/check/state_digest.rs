@@ -1,23 +1,25 @@
-//! Equal states: replicas that have applied up to the same slot have the same state (Schneider 1990: replicas that start equal and take
-//! equal commands in equal order stay equal), whether they came there by applying or by a snapshot. A digest over the whole state is
-//! compared, not only the history that led to it: a snapshot may name its slot rightly and hold the wrong state.
+//! Equal states: replicas that have applied up to the same slot have the same state (Schneider 1990: replicas
+//! that start equal and take equal commands in equal order stay equal), whether they got there by applying
+//! entries or by a snapshot. The checker compares a digest of the whole state, and not only of the history,
+//! because a snapshot may have the right slot and the wrong state.
 
 use crate::host::replica::Replica;
 use crate::violation::hold;
 use quorate_core::base::{Slot, SortedMap};
 
 const PROPERTY: &str = "equal-state";
-/// Slots whose digests are remembered: a node that lags by more is compared through the slots that follow.
+/// The number of slots whose digests are remembered. A node that lags by more is compared once it reaches
+/// them.
 const REMEMBERED_MAX: usize = 4096;
 
-/// The state's digest at each slot at which some node has stood.
+/// The state's digest at each slot at which some node was observed.
 #[derive(Default)]
 pub struct StateDigest {
     seen: SortedMap<Slot, u64>,
 }
 
 impl StateDigest {
-    /// A node's state is up to date with the slot that it says it has applied.
+    /// Compares a node's state with the first one seen at its applied slot.
     pub fn applied(&mut self, host: &Replica) {
         let (slot, digest) = (host.machine.applied, host.machine.digest());
         let first = *self.seen.entry(slot).or_insert(digest);
@@ -36,7 +38,7 @@ mod tests {
     use crate::violation::violates;
 
     #[test]
-    fn two_states_at_a_slot_are_told() {
+    fn two_states_at_a_slot_are_reported() {
         let mut hosts = hosts(ProtocolName::Raft, 3);
         for (host, text) in hosts.iter_mut().zip([b"x", b"x", b"y"]) {
             host.machine.apply(&entry(1, 1, text));

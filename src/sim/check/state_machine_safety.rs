@@ -1,5 +1,6 @@
-//! State Machine Safety: "if a server has applied a log entry at a given index to its state machine, no other server will ever apply
-//! a different log entry for the same index" (thesis, figure 3.2). And equal entries make equal states, snapshots included.
+//! State Machine Safety: "if a server has applied a log entry at a given index to its state machine, no other
+//! server will ever apply a different log entry for the same index" (Raft thesis, figure 3.2). Equal entries
+//! must also produce equal states, including after a snapshot.
 
 use crate::host::replica::Replica;
 use crate::machine::{Machine, digest};
@@ -10,16 +11,16 @@ use quorate_core::wire::sequence::Verdict;
 
 const PROPERTY: &str = "state-machine-safety";
 
-/// The one history, and a machine that has applied it without ever crashing.
+/// The committed history, and a reference machine that has applied it without ever crashing.
 #[derive(Default)]
 pub struct StateMachineSafety {
-    /// By slot, from 1: the entry's digest and the chain after it.
+    /// By slot, from 1: the entry's digest, and the hash chain after it.
     history: Vec<(u64, u64)>,
     reference: Machine,
 }
 
 impl StateMachineSafety {
-    /// A node says that `entry` is committed. `Some` if it is the first to say so.
+    /// Checks a node's report that `entry` is committed. Returns `Some` if the entry is new to the history.
     pub fn committed(&mut self, entry: &Entry) -> Option<Option<Verdict>> {
         let place = entry.slot.prev().0 as usize;
         hold!(PROPERTY, place <= self.history.len(), "slot {} commits before its predecessor", entry.slot);
@@ -32,7 +33,7 @@ impl StateMachineSafety {
         Some(verdict)
     }
 
-    /// A node has applied up to `slot`: its state is the history's.
+    /// Checks that a node that has applied up to `slot` has the history's hash chain.
     pub fn applied(&self, host: &Replica, slot: Slot) {
         let Some(place) = slot.0.checked_sub(1) else { return };
         let (_, chain) = self.history[place as usize];

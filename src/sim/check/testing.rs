@@ -1,4 +1,4 @@
-//! What the tests of checkers share: nodes to which nothing has happened, and cores in a state that a checker is to judge.
+//! Fixtures for the checkers' tests: fresh nodes, and protocol cores in a given state.
 
 use crate::host::{Common, Host, members};
 use crate::options::ProtocolName;
@@ -8,12 +8,12 @@ use quorate_consensus::{Input, Outbox, Protocol};
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId, Origin, Slot, Term};
 use quorate_core::wire::{Batch, Entry, EntryKind, Record};
 
-/// So many nodes that have just been made.
+/// Creates `nodes` fresh nodes.
 pub fn hosts(protocol: ProtocolName, nodes: usize) -> Vec<Host> {
     (0..nodes).map(|index| Host::new(index, &Common::new(nodes, protocol), Instant::ZERO, 1)).collect()
 }
 
-/// A batch as it stands in the log: the first of the clients of node 1.
+/// A log entry with the first batch of node 1's clients.
 pub fn entry(term: u64, slot: u64, text: &'static [u8]) -> Entry {
     let origin = Origin { node: NodeId(1), lane: 0, boot: 1 };
     let (term, slot, body) = (Term(term), Slot(slot), Body::new(Bytes::from_static(text)));
@@ -29,7 +29,7 @@ pub fn entry(term: u64, slot: u64, text: &'static [u8]) -> Entry {
     }
 }
 
-/// A replica of a group of one after these records.
+/// The replica of a group of one, recovered from these records.
 pub fn recovered(records: impl IntoIterator<Item = Record>) -> Raft {
     let setup = Setup { me: NodeId(1), members: members(1), options: Options::default(), seed: 1 };
     let mut replay = Replay::new(&setup.options);
@@ -45,13 +45,12 @@ pub fn with_log(terms: &[u64]) -> Raft {
 
 /// A replica that leads a group of one.
 pub struct Leader {
-    /// The replica's protocol core.
     pub core: Raft,
     out: Outbox,
 }
 
 impl Leader {
-    /// Of term 1, whose first entry is its only one.
+    /// A leader of term 1, whose log has only its first entry.
     pub fn new() -> Leader {
         let mut leader = Leader { core: recovered([]), out: Outbox::default() };
         leader.out.enter(GROUP_ONE);
@@ -64,7 +63,7 @@ impl Leader {
     pub fn append(&mut self) {
         self.step(Input::Propose { batch: Batch::default(), clock: Default::default() });
     }
-    /// What it has appended is durable and applied.
+    /// Makes the appended entries durable and applied.
     pub fn write(&mut self) {
         self.step(Input::Durable { ticket: self.out.last_ticket() });
         self.step(Input::Durable { ticket: self.out.last_ticket() });

@@ -1,5 +1,6 @@
-//! Validity: what is executed was asked for by a client of the node that it is said to come from (Castro and Liskov 1999, 3: a faulty
-//! replica "cannot ... forge" a client's request). What the clients of a liar ask is whatever the liar says.
+//! Validity: each executed batch was submitted by a client of the node that it names as its origin (Castro
+//! and Liskov 1999, 3: a faulty replica "cannot ... forge" a client's request). Batches whose origin is a
+//! Byzantine node are exempt.
 
 use crate::violation::hold;
 use quorate_core::base::{Digest, NodeSet, Origin, SortedSet};
@@ -7,18 +8,18 @@ use quorate_core::wire::{Entry, EntryKind};
 
 const PROPERTY: &str = "validity";
 
-/// What clients have asked for.
+/// The batches that clients have submitted.
 #[derive(Default)]
 pub struct Validity {
     asked: SortedSet<(Origin, Digest)>,
 }
 
 impl Validity {
-    /// A client of this front hands over commands.
+    /// Records a batch that a client submits at `origin`.
     pub fn asked(&mut self, origin: Origin, body: Digest) {
         self.asked.insert((origin, body));
     }
-    /// An entry of the one history.
+    /// Checks a new entry of the committed history.
     pub fn committed(&self, entry: &Entry, corrupted: NodeSet) {
         let is_batch = entry.kind == EntryKind::Batch && !corrupted.contains(entry.origin.node);
         let is_known = self.asked.contains(&(entry.origin, entry.body.digest()));
@@ -34,7 +35,7 @@ mod tests {
     use quorate_core::base::NodeId;
 
     #[test]
-    fn what_nobody_asked_for_is_told_unless_it_comes_from_a_liar() {
+    fn an_unrequested_batch_is_reported_unless_its_origin_is_byzantine() {
         let (mut seen, asked, forged) = (Validity::default(), entry(1, 1, b"x"), entry(1, 2, b"y"));
         seen.asked(asked.origin, asked.body.digest());
         seen.committed(&asked, NodeSet::default());

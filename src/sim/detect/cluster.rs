@@ -1,4 +1,5 @@
-//! One simulated run. Each node has the production [`Sensor`], and one [`Analyst`] per detector, so all detectors see the same events.
+//! One simulated run of the detection evaluation. Each node has the production [`Sensor`], and one
+//! [`Analyst`] per detector, so all detectors see the same events.
 //!
 //! Probes, opinions and model updates travel as encoded messages. Consensus messages are only counted.
 
@@ -207,7 +208,7 @@ impl Cluster {
     }
 
     fn note_alarms(&mut self, node: usize, detector: usize) {
-        // Nobody relies on what a faulty node believes.
+        // Ignore the suspicions of the faulty node itself.
         let is_faulty = |one: Injection| {
             one.fault.target() == Target::Node && one.node == node && one.start_us <= self.now
         };

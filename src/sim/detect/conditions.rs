@@ -52,7 +52,7 @@ pub(super) struct Conditions {
     overload: Episode,
     is_one_machine: bool,
     idle_until: u64,
-    /// When a periodic fault strikes next.
+    /// The time at which a periodic fault occurs next.
     strike_at: u64,
 }
 
@@ -107,11 +107,12 @@ impl Conditions {
         self.active(now, fault).filter(|injection| injection.joins(from, to))
     }
 
-    /// Whether something happens in this period that happens once in so many seconds.
+    /// Draws whether an event occurs in this period, if it occurs once every `seconds` seconds on average.
     fn once_in(&mut self, seconds: f32) -> bool {
         self.random.chance(PERIOD_US as f32 / 1e6 / seconds)
     }
-    /// The end of something whose duration has a heavy tail: a Pareto distribution of shape 1.5, cut off at `max_ms`.
+    /// Draws the end time of an episode whose duration has a heavy tail: a Pareto distribution of shape 1.5,
+    /// cut off at `max_ms`.
     fn heavy_tailed(&mut self, now: u64, min_ms: f32, max_ms: f32) -> u64 {
         now + us((min_ms * (1.0 - self.random.unit()).powf(-1.0 / 1.5)).min(max_ms))
     }
@@ -154,7 +155,7 @@ impl Conditions {
         lost
     }
 
-    /// Lets a periodic fault strike when it is due.
+    /// Applies a periodic fault if it is due. Returns the connection that it has broken, if any.
     fn strike(&mut self, now: u64) -> Option<(usize, usize)> {
         let injection = self.injection.filter(|injection| injection.start_us.max(self.strike_at) <= now)?;
         let until = now + us(injection.within(400.0, 1000.0));
@@ -210,7 +211,7 @@ impl Conditions {
         !is_silent && !is_held_up && self.carries(now, from, to) && self.runs_at(now, from) == Some(now)
     }
 
-    /// How long something waits for a node's event loop.
+    /// Draws how long an event waits for a node's event loop.
     pub fn turn_us(&mut self, now: u64, node: usize) -> u64 {
         let starved = self.at(now, Fault::SlowNode, node).map_or(0.0, |slow| slow.within(50.0, 200.0));
         let overload = if now < self.overload.until { self.overload.intensity } else { 0.0 };

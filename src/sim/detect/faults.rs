@@ -17,7 +17,7 @@ macro_rules! faults {
             pub fn name(self) -> &'static str {
                 match self { $(Fault::$variant => $name,)* }
             }
-            /// The half that it belongs to.
+            /// Whether the kind is used for tuning, or held out.
             pub fn half(self) -> Half {
                 match self { $(Fault::$variant => Half::$half,)* }
             }
@@ -65,7 +65,7 @@ pub enum Half {
     HeldOut,
 }
 
-/// What a correct alarm names.
+/// The kind of culprit that a correct alarm names.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Target {
     Node,
@@ -102,7 +102,7 @@ impl Injection {
         }
     }
 
-    /// A fault that is not named by then counts as missed.
+    /// The end of the run. A fault that is not detected by then counts as missed.
     pub fn end_us(&self) -> u64 {
         let is_gradual =
             matches!(self.fault, Fault::DegradingDisk | Fault::DegradingLink | Fault::ClockDrift);

@@ -1,7 +1,10 @@
-//! The evaluation of fault detection: runs with one labelled fault each, and long clean runs. It is a function of its [`Plan`].
+//! Evaluates fault detection, with runs that have one labelled fault each, and long clean runs. The result
+//! depends only on the [`Plan`]. The kinds of fault are divided into two *halves*: thresholds are tuned on
+//! one, and the other is held out.
 //!
-//! The sensor, the features, the detectors, federated training and the combination of observers are the production code. Hosts, disks
-//! and links are a statistical model (`conditions`), because whole simulated nodes are too slow for days of operation.
+//! The sensor, the features, the detectors, federated training and the combination of observers are the
+//! production code. Hosts, disks and links are a statistical model (`conditions`), because whole simulated
+//! nodes are too slow for days of operation.
 
 mod cluster;
 mod conditions;
@@ -44,7 +47,7 @@ pub struct FaultResult {
     pub runs: u64,
     /// The runs in which the culprit was named in time.
     pub detected: u64,
-    /// Those of them whose first alarm gave a correct cause.
+    /// The detected runs whose first alarm gave a correct cause.
     pub correct_causes: u64,
     /// The alarms in these runs that named anything else, or came before the fault.
     pub false_alarms: u64,
@@ -59,11 +62,10 @@ pub struct FaultResult {
 /// How one detector did on one half.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Summary {
-    /// The half.
     pub half: Half,
-    /// Over all its runs with a fault.
+    /// The precision over all its runs with a fault.
     pub precision: Option<f64>,
-    /// Over all its runs with a fault.
+    /// The recall over all its runs with a fault.
     pub recall: Option<f64>,
     /// The alarms of its clean runs.
     pub false_alarms: u64,
@@ -132,7 +134,8 @@ impl Plan {
     fn run_fault(&self, fault: Fault) -> [FaultResult; DETECTORS] {
         let mut outcomes: [Vec<Outcome>; DETECTORS] = Default::default();
         for run in 0..self.runs {
-            // Even one run of each kind covers all shapes of cluster.
+            // The shape depends on the kind too, so that even one run of each kind covers all shapes of
+            // cluster.
             let cluster = Cluster::draw(self.seed_of(fault as u64, run), run + fault as u64, Some(fault));
             let injection = cluster.injection().expect("the run has a fault");
             for (outcomes, alarms) in outcomes.iter_mut().zip(cluster.run(injection.end_us())) {

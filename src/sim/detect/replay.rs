@@ -90,7 +90,8 @@ impl Trace {
         self.ids.iter().position(|other| *other == id).map(|at| at as u8 + 1)
     }
 
-    /// What each detector suspects. All nodes count as voters, and their opinions reach each other at once.
+    /// Returns the suspicions of each detector. All nodes count as voters, and their opinions reach each
+    /// other at once.
     pub fn replay(&self, byzantine: Option<usize>) -> Vec<Suspicion> {
         let (nodes, mut found) = (((1 << self.ids.len()) - 1) << 1, Vec::new());
         let faulty = byzantine.unwrap_or(self.ids.len().saturating_sub(1) / 2);

@@ -6,7 +6,7 @@ use quorate_learn::aggregate::{Method, Rule, aggregate};
 use quorate_learn::detect::{ClientSample, Random, Round, WorkerSample};
 
 pub(super) const MODEL: &str = "model";
-/// The worker and the client that a fault turns bad.
+/// The index of the worker or the client that an injected fault affects.
 pub(super) const CULPRIT: u16 = 1;
 const WORKERS: usize = 9;
 const DIMENSION: usize = 12;
@@ -47,7 +47,7 @@ impl Workload {
         Round { model: MODEL.into(), workers: (0..WORKERS).map(sample).collect() }
     }
 
-    /// What the clients have sent in one second. Each has a burst of its own now and then.
+    /// The clients' traffic in one second. Each client occasionally sends a burst of its own.
     pub fn clients(&self, now: u64, conditions: &mut Conditions) -> [ClientSample; CLIENTS] {
         let flood = conditions.active(now, Fault::ClientFlood).map(|flood| flood.within(20_000.0, 100_000.0));
         let (load, random) = (conditions.load(now), &mut conditions.random);

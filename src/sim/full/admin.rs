@@ -1,7 +1,7 @@
-//! The operator's commands, and admin requests on their way to the real server code.
+//! Simulates the operator's commands, and carries admin requests to the real server code.
 //!
-//! A request may be late, even beyond its client's timeout. It may be lost, and so may its reply or the rest of a stream. Partitions cut
-//! the requests between nodes, but not the operator's.
+//! A request may be delayed, even beyond its client's timeout. It may be lost, and so may its reply or the
+//! rest of a stream. Network splits cut the requests between nodes, but not the operator's.
 
 use super::disk::Disk;
 use super::event::Event;
@@ -15,7 +15,7 @@ use std::io::ErrorKind;
 use std::rc::Rc;
 use std::time::Duration;
 
-/// In a run that resets connections, one request in so many is lost, and as many replies.
+/// In a run that resets connections, one in this many requests is lost, and the same share of replies.
 const LOST_ONE_IN: u64 = 40;
 /// The writes of a response that are in flight.
 const WINDOW: usize = 16;
@@ -38,9 +38,9 @@ struct Command {
     wake_at: Option<u64>,
 }
 
-/// What the network does to one connection.
+/// The faults that the network injects into one connection.
 struct ConnectionFault {
-    /// Of the request, and of the response.
+    /// The delays of the request and of the response.
     delays: [Duration; 2],
     is_request_lost: bool,
     /// How many writes of the response arrive.
@@ -67,7 +67,7 @@ impl World {
         self.workstation.last_id
     }
 
-    /// The requests that it has sent still arrive.
+    /// Kills a command. The requests that it has sent still arrive.
     pub(super) fn kill_process(&mut self, id: u64) {
         self.workstation.commands.remove(&id);
     }
@@ -90,7 +90,7 @@ impl World {
         dials.into_iter().for_each(|dial| self.dial_admin(None, dial));
     }
 
-    /// Sends the nodes' requests, and plans a turn for each process that another has woken.
+    /// Sends the nodes' admin requests, and schedules a turn for each process that another has woken.
     pub(super) fn schedule_processes(&mut self) {
         for node in 0..self.nodes.len() {
             let dials =

@@ -1,6 +1,8 @@
-//! Transfers between accounts in different partitions, audits of all accounts, and commands on single ones.
+//! A bank workload that checks cross-partition transactions. It makes transfers between accounts in different
+//! partitions, audits that read all accounts, and commands on single accounts.
 //!
-//! An account's value is its version times [`VERSION`], plus its balance. The balances of a class add up to 0.
+//! An account's value is its version times [`VERSION`], plus its balance. The balances of a class add up to
+//! 0.
 
 use super::counters::key_in;
 use super::inspect::{Waiter, encode, read};
@@ -31,7 +33,7 @@ pub(super) struct Call {
 
 struct Account {
     key: String,
-    /// The writes that were sent and not refused.
+    /// The number of writes that were sent and not refused.
     version_max: u64,
     /// When the last answered command began, and the balance that it saw.
     seen: (u64, i64),
@@ -39,12 +41,12 @@ struct Account {
 
 #[derive(Default)]
 pub(super) struct Bank {
-    /// By the first group that each class began with.
+    /// The accounts and the history of each class, by the class's original first group.
     classes: SortedMap<GroupId, (Vec<Account>, Vec<Observed>)>,
     pub transfers: usize,
 }
 
-/// The version and the balance.
+/// Splits an account's value into its version and its balance.
 fn split(value: &str) -> Option<(u64, i64)> {
     let value = if value == "nil" { 0 } else { value.parse().ok()? } + VERSION / 2;
     Some(((value / VERSION) as u64, value % VERSION - VERSION / 2))
@@ -164,10 +166,10 @@ impl World {
         );
     }
 
-    /// After the faults, every account can be read, and no money was made or lost.
+    /// Checks after the faults that every account can be read, and that no money was made or lost.
     pub(super) fn check_bank(&mut self, node: usize) {
         for class in Vec::from_iter(self.bank.classes.keys().copied()) {
-            // Transfers may still be on their way, so the reads are no snapshot until two rounds agree.
+            // Transfers may still be in flight, so the reads are consistent only once two rounds agree.
             let mut before = None;
             for round in 0.. {
                 hold!(

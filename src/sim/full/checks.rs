@@ -1,12 +1,12 @@
-//! What must hold, whatever happens: who leads, what equal slots hold, what clients are told, how much memory is used, who is accused.
-//! Nothing is demanded of nodes that lie.
+//! The safety checkers of the whole-node simulation. Nothing is required of Byzantine nodes.
 //!
-//! - One leader a term (Ongaro, "Consensus", 2014, figure 3.2: election safety). A view of PBFT has its primary by its number; what a
-//!   replica calls leader while its view has not begun is only whom it tells of requests.
-//! - Equal digests at equal slots: state machine safety, of snapshots and of states.
-//! - Linearizability, by the search of `sim::history`.
+//! - Each term has one leader (Ongaro, "Consensus", 2014, figure 3.2: election safety). PBFT is exempt,
+//!   because the view number determines the primary. Until its view has begun, a replica's "leader" is only
+//!   the node to which it forwards requests.
+//! - Snapshots and states have equal digests at equal slots (state machine safety).
+//! - The clients' history is linearizable, according to the search of `sim::history`.
 //! - Every queue is bounded.
-//! - No correct node is accused, and against none is there proof (hazard A1).
+//! - No correct node is accused or proven faulty (hazard A1).
 
 use super::era_stops::EraStops;
 use super::node::{Instance, Node};
@@ -24,47 +24,47 @@ use quorate_runtime::meter::Report;
 use quorate_store::snapshot::merge::uses_stubs;
 use quorate_store::snapshot::ranges::Indexing;
 
-/// Operations on files that a shard has under way at most: batches in flight, reads, the preparation of a segment, rewriting, the
-/// scrubber's read and the mirror's write.
+/// The most file operations that a shard has in flight: batches, reads, the preparation of a segment,
+/// rewriting, the scrubber's read and the mirror's write.
 const OPERATIONS_MAX: usize = 4 + 4 + 1 + 1 + 1 + 1;
-/// Steps of the search for a history's order, after which it is left undecided.
+/// The most steps of the linearizability search, after which a history is left undecided.
 const STEPS_MAX: u64 = 4_000_000;
-/// Events between two looks at what agents count.
-const LOOK_EVERY: u64 = 1024;
-/// Of what clients were told.
+/// The number of events between two checks of the agents' metrics.
+const CHECK_EVERY: u64 = 1024;
 const LINEARIZABILITY: &str = "linearizability";
 /// One leader a term.
 const ELECTION_SAFETY: &str = "election safety";
 /// Equal digests at equal slots.
 const STATE_MACHINE_SAFETY: &str = "state machine safety";
 const COMPARISON: &str = "equal replicas agree";
-/// Who is accused has lied.
+/// Every accused node is Byzantine.
 const ACCUSATION: &str = "no correct node is accused";
 /// Every queue has a limit.
 const BOUNDED_MEMORY: &str = "bounded memory";
-/// What agents hold back: a figure and its limit.
+/// The gauges of buffered data, each with its limit.
 const BOUNDED: &[(&str, f64)] = &[
-    // `client.pending_bytes_max`, and the batch that passes it.
+    // `client.pending_bytes_max`, plus the batch that exceeds it.
     ("quorate_client_pending_bytes", 68.0 * 1024.0),
     ("quorate_client_connections", 64.0),
-    // What a client sends at once, of all connections.
+    // The input that the clients send at once, over all connections.
     ("quorate_client_unfinished_bytes", 64.0 * 1024.0),
-    // `peer.queue_bytes_max`, the share of votes and heartbeats, and the frame of each lane that passes these.
+    // `peer.queue_bytes_max` and the share of votes and heartbeats, plus one frame of each priority that
+    // exceeds these.
     ("quorate_peer_queue_bytes", 320.0 * 1024.0 + 2.0 * FRAME_BYTES_AIM as f64),
 ];
 
 /// The checkers of a whole-node run, with what they have observed so far.
 pub struct Checks {
     byzantine: NodeSet,
-    /// Who led in each term of each era.
+    /// The leader of each term, by group and era (the period of one protocol).
     leaders: SortedMap<(GroupId, u32, u64), u64>,
     pub(super) era_stops: EraStops,
-    /// The digest at each slot, and who made it first.
+    /// The digest at each slot, and the node that reported it first.
     digests: SortedMap<(GroupId, u64), (u64, usize)>,
     /// The newest slot of each group that any node has applied.
     applied: SortedMap<GroupId, u64>,
     looked: u64,
-    /// A device has lied: nothing is promised but that nobody panics.
+    /// Set once a disk has ignored a sync. The only remaining requirement is that no node panics.
     pub lenient: bool,
 }
 
@@ -119,10 +119,10 @@ impl Checks {
                 self.snapshot(group, id, &bytes, index);
             }
         }
-        if self.looked + LOOK_EVERY <= events {
+        if self.looked + CHECK_EVERY <= events {
             self.looked = events;
             let (byzantine, lenient) = (self.byzantine, self.lenient);
-            instance.report(&mut Look { index, byzantine, lenient, coverage });
+            instance.report(&mut MetricsCheck { index, byzantine, lenient, coverage });
         }
     }
 
@@ -166,7 +166,7 @@ impl Checks {
         hold!(ELECTION_SAFETY, is_one, "term {term} of group {group} has leaders {known} and {leader}");
     }
 
-    /// A correct node has proof against another.
+    /// Checks that a node against which a correct node has proof is Byzantine.
     fn check_proof(&self, index: usize, accused: NodeId) {
         let is_right = self.byzantine.contains(accused) || self.lenient;
         hold!(ACCUSATION, is_right, "node {} has proof against node {accused}", index + 1);
@@ -198,7 +198,8 @@ impl Checks {
         self.digest(id.group, id.slot.0, digest, node);
     }
 
-    /// Whether all these nodes have applied the same, and have equal digests. A replica that is cut off from its group may lag.
+    /// Whether all these nodes have applied the same slots, and have equal digests. A replica that is cut off
+    /// from its group may lag.
     pub fn are_equal(
         &self,
         nodes: &[Node],
@@ -222,7 +223,8 @@ impl Checks {
             .all(|node| nodes[*node].instance.as_ref().is_some_and(|instance| are_current(*node, instance)))
     }
 
-    /// Holds what clients were told against the specification. Gives back how many keys are undecided.
+    /// Checks that the clients' history is linearizable. Returns the number of keys for which the search was
+    /// undecided.
     pub fn clients(&self, history: &History) -> u64 {
         let report = check(history, Some(Model::Any), &mut Steps(STEPS_MAX)).expect("our own verbs");
         if report.verdict == Verdict::NotLinearizable {
@@ -239,7 +241,7 @@ fn is_ordered(group: &Group) -> bool {
     !group.class.protocol.capabilities().is_eventual()
 }
 
-/// A number of steps.
+/// The remaining steps of the search.
 struct Steps(u64);
 
 impl Limits for Steps {
@@ -252,7 +254,8 @@ impl Limits for Steps {
     }
 }
 
-/// Counts what liars say, and what is checked before replicas see it.
+/// Counts the faulty actions of Byzantine nodes, and the signatures that were verified before the replica saw
+/// them.
 pub struct FaultyActions<'a>(pub &'a mut Coverage);
 
 impl Report for FaultyActions<'_> {
@@ -267,15 +270,15 @@ impl Report for FaultyActions<'_> {
     fn latency(&mut self, _: &'static str, _: &'static str, _: &[(&'static str, &str)], _: &Histogram<u64>) {}
 }
 
-/// Looks at gauges that have a limit, and at who is accused.
-struct Look<'a> {
+/// Checks the gauges that have a limit, and the counters of accusations.
+struct MetricsCheck<'a> {
     index: usize,
     lenient: bool,
     byzantine: NodeSet,
     coverage: &'a mut Coverage,
 }
 
-impl Report for Look<'_> {
+impl Report for MetricsCheck<'_> {
     fn counter(&mut self, name: &'static str, _: &'static str, labels: &[(&'static str, &str)], _: u64) {
         if name != "quorate_faults_total" {
             return;
@@ -303,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_second_leader_of_a_term_is_told_but_where_a_device_has_lied() {
+    fn a_second_leader_of_a_term_is_reported_unless_a_disk_ignored_syncs() {
         let mut checks = Checks::new(byzantine());
         [(1, 1), (1, 1), (2, 3)]
             .into_iter()
@@ -314,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn two_digests_at_a_slot_are_told() {
+    fn two_digests_at_a_slot_are_reported() {
         let mut checks = Checks::new(byzantine());
         checks.digest(GROUP_ONE, 1, 5, 0);
         checks.digest(GROUP_ONE, 1, 5, 1);
@@ -330,18 +333,20 @@ mod tests {
     }
 
     #[test]
-    fn a_figure_beyond_its_limit_is_told() {
+    fn a_gauge_beyond_its_limit_is_reported() {
         let mut coverage = Coverage::default();
-        let mut look = Look { index: 0, lenient: false, byzantine: byzantine(), coverage: &mut coverage };
+        let mut look =
+            MetricsCheck { index: 0, lenient: false, byzantine: byzantine(), coverage: &mut coverage };
         look.gauge("quorate_client_connections", "", &[], 64.0);
         look.gauge("quorate_store_keys", "", &[], 1e9);
         violates("bounded memory", || look.gauge("quorate_client_connections", "", &[], 65.0));
     }
 
     #[test]
-    fn a_correct_node_that_is_accused_is_told() {
+    fn a_correct_node_that_is_accused_is_reported() {
         let mut coverage = Coverage::default();
-        let mut look = Look { index: 0, lenient: false, byzantine: byzantine(), coverage: &mut coverage };
+        let mut look =
+            MetricsCheck { index: 0, lenient: false, byzantine: byzantine(), coverage: &mut coverage };
         let mut accuse = |peer| look.counter("quorate_faults_total", "", &[("peer", peer)], 1);
         accuse("4");
         violates("no correct node is accused", || accuse("2"));

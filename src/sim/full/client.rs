@@ -1,8 +1,8 @@
-//! Redis clients of the simulated world, and what they are told: a history for the checker of linearizability, and an account of what
-//! was appended for the check of exactly once.
+//! The simulated Redis clients. They record a history for the linearizability checker, and the outcome of
+//! every append for the exactly-once check.
 //!
-//! Keys come in generations of a few operations, so that the history of each stays short enough to be searched although many outcomes
-//! are unknown.
+//! Each key is replaced by a fresh one (its next *generation*) after a few operations. So each key's history
+//! stays short enough to be searched, although many outcomes are unknown.
 
 use super::driver::Connection;
 use super::mix::GroupMix;
@@ -16,16 +16,16 @@ use std::collections::VecDeque;
 /// The name of the property that each append takes effect exactly once.
 const EXACTLY_ONCE: &str = "exactly once";
 
-/// Operations after which a key gives way to a fresh one.
+/// The number of operations after which a key is replaced by a fresh one.
 const KEY_OPERATIONS_MAX: u64 = 40;
-/// Unknown outcomes after which it does.
+/// The number of unknown outcomes after which a key is replaced.
 const KEY_UNKNOWN_MAX: u64 = 6;
 /// `Asked::slot` of a command on a key that is used only once or twice, and is not audited.
 const NO_SLOT: usize = usize::MAX - 1;
 /// The keys under the prefix of each operator's class: a text and a counter, which are never deleted.
 const OPERATOR_KINDS: [Kind; 2] = [Kind::Text, Kind::Counter];
 
-/// What became of an operation.
+/// The reply to a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     /// A simple string, `+text`.
@@ -38,7 +38,7 @@ pub enum Reply {
     Bulk(Option<Vec<u8>>),
 }
 
-/// Takes the first reply off `bytes`, if it is whole.
+/// Removes the first reply from `bytes`, if it is complete.
 pub fn take_reply(bytes: &mut Vec<u8>) -> Option<Reply> {
     let (line, content) = read::split_line(bytes)?;
     let (_, length) = read::Item::header(line).expect("a node sends RESP");
@@ -57,7 +57,7 @@ pub fn take_reply(bytes: &mut Vec<u8>) -> Option<Reply> {
     Some(reply)
 }
 
-/// What kinds of values keys hold.
+/// The kind of value that a key holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Kind {
     Register,
@@ -91,7 +91,7 @@ struct Asked {
     start: u64,
 }
 
-/// What became of a text that was appended.
+/// The outcome of an append.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum AppendResult {
     Acknowledged,
@@ -103,19 +103,18 @@ enum AppendResult {
 pub struct Client {
     /// The client's index, from 0.
     pub index: usize,
-    /// To whom it talks, or would.
+    /// The node to which the client is connected, or connects next.
     pub node: usize,
     /// The current connection, if any.
     pub connection: Option<Connection>,
     /// The time at which the client gives up waiting.
     pub deadline: Option<u64>,
-    /// Replies that were received, in part.
+    /// Received bytes that are not a complete reply yet.
     inbox: Vec<u8>,
     asked: VecDeque<Asked>,
 }
 
 impl Client {
-    /// One that has not begun.
     pub fn new(index: usize) -> Client {
         Client { index, node: 0, connection: None, deadline: None, inbox: Vec::new(), asked: VecDeque::new() }
     }
@@ -136,7 +135,7 @@ struct Classes {
     retired: Vec<(String, u64)>,
     /// Keys whose writes were acknowledged since the last `take_written`.
     written: Vec<String>,
-    /// The keys of the check in `order`.
+    /// The pairs of keys that the checker in `order` uses.
     pairs: Vec<[String; 2]>,
     is_relaxed: bool,
 }
@@ -147,15 +146,15 @@ impl Classes {
     }
 }
 
-/// All keys, and everything that clients were told.
+/// The keys in use, and the history of all clients.
 pub struct Account {
     keys: Vec<Key>,
     classes: Classes,
     history: Builder,
     value: u64,
-    /// Bytes by which some values are longer than need be.
+    /// The bytes of padding that are added to some values.
     ballast: u64,
-    /// By key, what was appended to it.
+    /// The appends to each key, with their outcomes.
     appended: SortedMap<String, Vec<(String, AppendResult)>>,
     /// All keys that were ever used.
     used: Vec<String>,
@@ -172,7 +171,7 @@ pub struct Account {
 }
 
 impl Account {
-    /// For so many keys at a time.
+    /// Creates an account that uses `keys` keys at a time.
     pub fn new(keys: u64, ballast: u64) -> Account {
         let kind = |slot: u64| [Kind::Register, Kind::Text, Kind::Counter][slot as usize % 3];
         let key = |slot| Key::new(kind(slot));
@@ -273,7 +272,7 @@ impl Account {
         pair.into_iter().for_each(|key| self.ask_probe(client, key, now, out));
     }
 
-    /// Writes a client's next command behind `out`.
+    /// Appends a client's next command to `out`.
     pub fn ask(
         &mut self,
         client: &mut Client,
@@ -319,7 +318,7 @@ impl Account {
         client.asked.push_back(Asked { key: name, slot, verb, argument, start: now });
     }
 
-    /// Lets every key that was ever used be read once more.
+    /// Queues a final read of every key that was ever used, except those of dropped classes.
     pub fn begin_audit(&mut self) {
         self.audit = self.used.iter().filter(|key| self.classes.retired_at(key).is_none()).cloned().collect();
     }
@@ -327,7 +326,7 @@ impl Account {
     pub fn audit_left(&self) -> usize {
         self.audit.len()
     }
-    /// Writes a read of the next key that is to be read behind `out`.
+    /// Appends the next final read to `out`.
     pub fn ask_audit(&mut self, client: &mut Client, now: u64, out: &mut Vec<u8>) {
         let Some(key) = self.audit.pop_front() else { return };
         encode(&["GET".to_string(), key.clone()], out);
@@ -341,13 +340,13 @@ impl Account {
         self.used.push(name);
     }
 
-    /// Bytes have come for a client. Gives back the number of writes that are acknowledged with them.
+    /// Handles bytes that a client has received. Returns the number of writes that they acknowledge.
     pub fn hear(&mut self, client: &mut Client, now: u64, bytes: &[u8]) -> u64 {
         client.inbox.extend_from_slice(bytes);
         let before = self.acknowledged;
         while let Some(reply) = take_reply(&mut client.inbox) {
             if matches!(&reply, Reply::Error(text) if text.starts_with("ERR max number of clients")) {
-                // Said to a connection that is not taken in; what it has sent is not read.
+                // The server has refused the connection, and has not read its commands.
                 self.lose(client, now);
                 break;
             }
@@ -433,7 +432,8 @@ impl Account {
         self.history.whole(invocation, outcome, result, now).expect("our own operations fit");
     }
 
-    /// A client's connection is gone, or it gives up: nobody knows what became of what it asked.
+    /// Records the outcomes of a client's open commands as unknown, after its connection was lost or it has
+    /// given up.
     pub fn lose(&mut self, client: &mut Client, now: u64) {
         client.inbox.clear();
         (client.connection, client.deadline) = (None, None);
@@ -442,18 +442,18 @@ impl Account {
         }
     }
 
-    /// Everything, for the checkers.
+    /// Returns the history and the appends, for the checkers.
     pub fn close(self) -> (History, Appended) {
         (self.history.finish(), Appended(self.appended))
     }
 }
 
-/// What was appended to each key.
+/// The appends to each key, with their outcomes.
 pub struct Appended(SortedMap<String, Vec<(String, AppendResult)>>);
 
 impl Appended {
-    /// Exactly once: in the last value that was read of each key every acknowledged text stands once, every unknown one at most once,
-    /// a refused one not at all, and nothing else does.
+    /// Checks that appends take effect exactly once. The last value read of each key must contain every
+    /// acknowledged text once, every text of unknown outcome at most once, and nothing else.
     pub fn check(&self, history: &History) {
         let mut last: SortedMap<&str, (u64, &str)> = SortedMap::new();
         for operation in history.operations.iter().filter(|o| o.verb == Verb::Read) {
@@ -528,7 +528,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_appended_stands_once() {
+    fn each_appended_text_occurs_once() {
         for (fate, value, holds) in [
             (Outcome::Ok, Some("5."), true),
             (Outcome::Ok, None, false),

@@ -1,5 +1,6 @@
-//! One counter per group, which clients increment, and read in every mode. Its value orders the group's states, so each reply is checked
-//! at once: writes, linearizable reads and lease reads for linearizability, and bounded reads for their bound.
+//! A workload with one counter per group, which clients increment, and read in every read mode. The counter's
+//! value orders the group's states, so each reply is checked at once: writes, linearizable reads and lease
+//! reads for linearizability, and bounded reads for their bound.
 
 use super::inspect::Waiter;
 use super::world::World;
@@ -10,7 +11,7 @@ use quorate_core::base::{GroupId, Instant, ReadMode, Slot, SortedMap};
 use quorate_core::wire::hop::Failure;
 use std::time::Duration;
 
-/// The index of writes in [`Answers`]. Reads have that of their mode.
+/// The index of writes in the arrays of [`Answers`]. Reads have the index of their mode.
 pub(super) const WRITE: usize = ReadMode::NAMES.len();
 
 pub(super) struct Call {
@@ -18,7 +19,7 @@ pub(super) struct Call {
     group: GroupId,
     mode: Option<ReadMode>,
     began: u64,
-    /// The least value that it must see.
+    /// The least value that the call must see.
     min_seen: Slot,
 }
 
@@ -26,9 +27,9 @@ pub(super) struct Call {
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Answers {
     pub served: [u64; WRITE + 1],
-    /// Those that took no time.
+    /// The calls that were answered without any simulated time passing.
     pub at_once: [u64; WRITE + 1],
-    /// When the newest of them began.
+    /// When the newest served call began.
     pub began: [u64; WRITE + 1],
     pub refused_stale: u64,
 }
@@ -47,7 +48,8 @@ pub(super) struct Counters {
     answers: SortedMap<(usize, GroupId), Answers>,
 }
 
-/// A key of one of a class's groups. Any suffix keeps it there.
+/// Returns a key that belongs to `group` of a class. It has a hash tag, so it stays in that group with any
+/// suffix.
 pub(super) fn key_in(class: &Class, group: GroupId, name: &str) -> String {
     let mut keys = (0..u16::MAX).map(|number| format!("{}{{{name}.{number}}}", class.prefix));
     keys.find(|key| class.group_of_slot(key_slot(key.as_bytes())) == group).expect("the group has slots")

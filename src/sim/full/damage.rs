@@ -25,10 +25,11 @@ pub(super) struct Batch {
     pub path: PathBuf,
     pub range: Range<usize>,
     header: Vec<u8>,
-    /// Its intact ones.
+    /// The batch's intact bodies that only other nodes can replace.
     pub bodies: Vec<Body>,
     is_whole: bool,
-    /// It has records, and no batch follows it. If it is destroyed, the node cannot tell whether one did.
+    /// Whether the batch has records and is the last. If it is destroyed, the node cannot tell whether
+    /// another batch followed it.
     is_open_end: bool,
 }
 
@@ -129,7 +130,8 @@ impl World {
         self.serves(node) && is_host && class.protocol != ProtocolKind::Hierarchical && !class.is_switching()
     }
 
-    /// An eventual replica needs another that is intact. So only the first member of its class ever loses its own entries.
+    /// Whether an eventually consistent replica may lose its entries. It needs another replica that is
+    /// intact, so only the first member of its class may.
     fn may_begin_anew(&self, node: usize, group: GroupId) -> bool {
         let first =
             self.common.config.catalog().class_of(group).and_then(|class| class.members.iter().next());

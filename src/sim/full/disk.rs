@@ -1,8 +1,10 @@
-//! A node's disk: it outlives the node's lives, and fails in the ways that disks do.
+//! A simulated disk. It survives its node's restarts, and fails in the ways that real disks do.
 //!
-//! What a reader sees is told apart from what a loss of power leaves. Of writes that were under way, or completed without a sync, each
-//! sector is independently old or new after a loss of power; a killed process loses only what the kernel had not taken. Faults at rest
-//! (flipped bits, unreadable sectors) and faults of the device (errors, lies, a write in the wrong place) are asked for by the world.
+//! It distinguishes the content that a read returns from the content that survives a power failure. After a
+//! power failure, each sector of a write that was in flight, or completed without a sync, is independently
+//! old or new. A killed process loses only the writes that the kernel had not accepted. The simulation
+//! injects faults at rest (flipped bits, unreadable sectors) and faults of the device (errors, ignored syncs,
+//! misdirected writes).
 
 mod mounted;
 
@@ -13,9 +15,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Weak;
 
-/// What a disk writes at once, in bytes.
+/// The unit that a disk writes atomically, in bytes.
 pub const SECTOR: usize = 512;
-/// Most completed writes that a lying device holds back; older ones have come to rest by themselves.
+/// The most completed writes that a disk which ignores syncs keeps volatile. Older writes become durable by
+/// themselves.
 const HELD_BACK_MAX: usize = 64;
 
 /// No space left on the device.
@@ -23,7 +26,7 @@ pub const ENOSPC: i32 = 28;
 /// Input/output error.
 pub const EIO: i32 = 5;
 
-/// Names an open or closed file for as long as the disk lives.
+/// Identifies a file, whether open or closed, for as long as the disk exists.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Inode(usize);
 
@@ -39,20 +42,20 @@ struct Pending {
 struct File {
     /// The content that a read returns, whether durable or not.
     content: Vec<u8>,
-    /// What a loss of power leaves when no pending write survives.
+    /// The content after a power failure in which no pending write survives.
     stable: Vec<u8>,
     /// Its directory entry is durable.
     named: bool,
     /// Sectors that cannot be read until they are written again.
     unreadable: SortedSet<usize>,
-    /// When each block of 4 KiB was last written, in milliseconds of the world.
+    /// When each block of 4 KiB was last written, in simulated milliseconds.
     written_at: Vec<u64>,
-    /// Count its open handles and their locks, if the disk is mounted.
+    /// The reference counts of the file's open handles and of their locks, if the disk is mounted.
     handles: Weak<()>,
     locks: Weak<()>,
 }
 
-/// What has gone wrong so far.
+/// Counts of the faults that have occurred.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskFaultCounts {
     /// Writes that failed once.
@@ -69,14 +72,14 @@ pub struct DiskFaultCounts {
     pub worn: u64,
     /// Writes that landed elsewhere.
     pub misdirected: u64,
-    /// Reads and writes of which the kernel did only a part at once.
+    /// Reads and writes that the kernel carried out only in part.
     pub short: u64,
-    /// Completed and synced writes that a loss of power undid: the device lied.
+    /// Completed and synced writes that a power failure could undo, because the disk ignored syncs.
     pub lost_syncs: u64,
 }
 
 impl DiskFaultCounts {
-    /// Whether something that was durable may not be there any more.
+    /// Whether any durable data may have been lost.
     pub fn has_lost(&self) -> bool {
         0 < self.flipped + self.worn + self.misdirected + self.lost_syncs
     }
@@ -91,15 +94,16 @@ pub struct Disk {
     directories: mounted::Directories,
     /// Bytes that all files together may hold.
     pub capacity: Option<usize>,
-    /// So many of the next writes fail with EIO.
+    /// The number of coming writes that fail with EIO.
     pub errors_due: u32,
-    /// The next write lands in another place of its file: one that was written so many milliseconds ago, drawn by this seed.
+    /// If set, the next write lands elsewhere in its file. Holds the minimum age of the target block in
+    /// milliseconds, and the seed that chooses it.
     pub misdirect: Option<(u64, u64)>,
-    /// When a write last did, in milliseconds of the world.
+    /// When a write was last misdirected, in simulated milliseconds.
     pub strayed: Option<u64>,
     /// Syncs are acknowledged and not done.
     pub ignores_sync: bool,
-    /// The world's time, for the age of blocks.
+    /// The simulated time, for the age of blocks.
     pub now_ms: u64,
     /// Counts of the faults that have occurred so far.
     pub harms: DiskFaultCounts,
@@ -111,7 +115,7 @@ impl Disk {
         (self.files, self.names, self.pending) = (copy.files, copy.names, copy.pending);
         self.directories = copy.directories;
     }
-    /// The file of that name; made if `create`.
+    /// Opens the file with this name. With `create`, creates it if it is missing.
     pub fn open(&mut self, path: &Path, create: bool) -> io::Result<Inode> {
         if let Some(inode) = self.names.get(path) {
             return Ok(*inode);
@@ -132,7 +136,7 @@ impl Disk {
     pub fn names_in<'a>(&'a self, directory: &'a Path) -> impl Iterator<Item = &'a Path> {
         self.names.keys().map(|path| path.as_path()).filter(move |path| path.parent() == Some(directory))
     }
-    /// The entries of a directory are durable.
+    /// Makes the entries of a directory durable.
     pub fn sync_directory(&mut self, directory: &Path) {
         for (path, inode) in &self.names {
             if path.parent() == Some(directory) {
@@ -147,7 +151,8 @@ impl Disk {
             self.pending.retain(|p| p.inode != inode);
         }
     }
-    /// Puts a whole file there at once, durably: what writing, syncing and renaming come to. Nothing changes when it fails.
+    /// Replaces a file atomically and durably, as a write, a sync and a rename would. Nothing changes if it
+    /// fails.
     pub fn put_whole(&mut self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         self.fallible(bytes.len())?;
         self.remove(path);
@@ -177,7 +182,7 @@ impl Disk {
         Ok(())
     }
 
-    /// Makes a file at least so long.
+    /// Extends a file to at least `bytes` bytes.
     pub fn allocate(&mut self, inode: Inode, bytes: usize) -> io::Result<()> {
         self.fallible(bytes.saturating_sub(self.files[inode.0].content.len()))?;
         let file = &mut self.files[inode.0];
@@ -186,7 +191,6 @@ impl Disk {
         file.written(0, 0, self.now_ms);
         Ok(())
     }
-    /// Carries a write out.
     pub fn write(&mut self, inode: Inode, offset: u64, bytes: &[u8], durable: bool) -> io::Result<()> {
         let offset = offset as usize;
         let grows = (offset + bytes.len()).saturating_sub(self.files[inode.0].content.len());
@@ -204,7 +208,8 @@ impl Disk {
         }
         Ok(())
     }
-    /// Where a write to `offset` lands: in another old place of its file, if it is to go astray and there is one.
+    /// Returns the offset at which a write lands. That is `offset`, unless the write is to be misdirected and
+    /// its file has a suitable old block.
     fn landing(&mut self, inode: Inode, offset: usize, len: usize) -> usize {
         let Some((age_ms, seed)) = self.misdirect.take() else { return offset };
         let content = self.files[inode.0].content.len();
@@ -220,7 +225,7 @@ impl Disk {
         self.strayed = Some(self.now_ms);
         block * BLOCK
     }
-    /// A reader sees the bytes from now on.
+    /// Makes the bytes visible to reads.
     fn take(&mut self, inode: Inode, offset: usize, bytes: &[u8]) {
         let now_ms = self.now_ms;
         let file = &mut self.files[inode.0];
@@ -231,7 +236,7 @@ impl Disk {
             file.unreadable.retain(|sector| !sectors.contains(sector));
         }
     }
-    /// The bytes are on stable storage, and older writes to their place have lost their say.
+    /// Makes the bytes durable, and discards the overlapping parts of older pending writes.
     fn settle(&mut self, inode: Inode, offset: usize, bytes: &[u8]) {
         put(&mut self.files[inode.0].stable, offset, bytes);
         let end = offset + bytes.len();
@@ -269,7 +274,7 @@ impl Disk {
         Ok(count)
     }
 
-    /// The process is killed: of the writes under way the kernel carries some out.
+    /// Simulates a killed process: the kernel carries out a random subset of the writes in flight.
     pub fn kill<'a>(&mut self, under_way: impl Iterator<Item = (Inode, u64, &'a [u8])>, prng: &mut Prng) {
         for (inode, offset, bytes) in under_way {
             if prng.chance(1, 2) {
@@ -278,7 +283,7 @@ impl Disk {
             }
         }
     }
-    /// Power is lost: each sector of what is not on stable storage is as it was or as it should become.
+    /// Simulates a power failure: each sector that is not on stable storage gets its old or its new content.
     pub fn lose_power<'a>(
         &mut self,
         under_way: impl Iterator<Item = (Inode, u64, &'a [u8])>,
@@ -292,7 +297,8 @@ impl Disk {
         let lost_syncs = if self.ignores_sync { self.pending.len() as u64 } else { 0 };
         let mut pending: Vec<Pending> = std::mem::take(&mut self.pending);
         pending.extend(under_way);
-        // Of ten writes three are lost and three kept as a whole; two are torn anywhere, and of two the first sectors arrive.
+        // Of ten writes, three are lost, three are kept whole, two are torn at random sectors, and two keep
+        // only their first sectors.
         for write in &pending {
             let (fate, sectors) = (prng.below(10), write.bytes.len().div_ceil(SECTOR) as u64);
             let arrive = if (5..7).contains(&fate) { 1 + prng.below(sectors) } else { sectors };
@@ -388,7 +394,7 @@ impl Disk {
     }
 }
 
-/// By how much the age of bytes is told apart.
+/// The granularity at which the age of data is tracked.
 const BLOCK: usize = 4096;
 
 impl File {
@@ -453,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lying_device_forgets_what_it_acknowledged() {
+    fn a_disk_that_ignores_syncs_loses_acknowledged_writes() {
         let (mut disk, inode) = disk();
         disk.ignores_sync = true;
         let mut prng = Prng::from_seed(0);
@@ -497,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_goes_astray_lands_on_an_old_block_of_its_file() {
+    fn a_misdirected_write_lands_on_an_old_block_of_its_file() {
         let (mut disk, inode) = disk();
         for block in 0..3 {
             disk.write(inode, block * BLOCK as u64, &[7; BLOCK], true).unwrap();

@@ -1,8 +1,9 @@
-//! A node's driver in the simulated world: one a node, for all its agents.
+//! The simulated I/O driver. Each node has one, for all its agents.
 //!
-//! What an agent submits becomes a [`IoRequest`], which the world grants when it sees fit; what the world brings about becomes a completion,
-//! in any order. During a start, where code waits for its own operations, the driver carries them out by itself, and may die in the
-//! midst of them.
+//! Each operation that an agent submits becomes an [`IoRequest`], which the simulation (the *world*) carries
+//! out at a time of its choice. The results become completions, in any order. During startup, where the code
+//! waits for its own operations, the driver carries them out itself, and the node may crash in the middle of
+//! them.
 
 use super::disk::{Disk, EIO, Files, Inode, SECTOR};
 use bytes::Bytes;
@@ -18,24 +19,24 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Too many open files.
+/// Invalid argument.
 const EINVAL: i32 = 22;
-/// Buffers for files that are kept for the next user.
+/// The most file buffers that are kept for reuse.
 const SPARE_BUFFERS_MAX: usize = 16;
 
-/// A connection of the world.
+/// One end of a simulated connection.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Connection {
-    /// Never used again.
+    /// The connection's id, which is never reused.
     pub id: u64,
-    /// 0 for who dialled, 1 for who accepted.
+    /// 0 for the side that connected, and 1 for the side that accepted.
     pub side: usize,
 }
 
-/// What a node wants from the world.
+/// A request from a node to the world.
 #[derive(Debug)]
 pub enum IoRequest {
-    /// Carry this operation out and say so (`SimDriver::finish`).
+    /// Carry out this file operation, by calling `SimDriver::finish`.
     File {
         /// The operation's id.
         operation: u64,
@@ -49,9 +50,9 @@ pub enum IoRequest {
         /// The address to connect to.
         address: String,
     },
-    /// Take what this socket has to send (`SimDriver::pull`).
+    /// Take the bytes that this socket has to send (`SimDriver::pull`).
     Send(Connection, Fd),
-    /// The agent has taken so many received bytes.
+    /// The agent has consumed this many received bytes.
     Took(Connection, usize),
     /// The node is done with this connection.
     Close(Connection),
@@ -91,7 +92,7 @@ struct Socket {
     receive: Option<Token>,
     /// Arrived and not yet taken by the agent.
     inbox: VecDeque<Bytes>,
-    /// The other side has said all it had to say.
+    /// Whether the other side has closed the connection.
     ended: bool,
     broken: bool,
     send: Option<Sending>,
@@ -100,7 +101,7 @@ struct Socket {
 struct Sending {
     token: Token,
     parts: Vec<Bytes>,
-    /// The next part to go.
+    /// The index of the next part to send.
     next: usize,
     bytes: usize,
 }
@@ -108,35 +109,37 @@ struct Sending {
 struct Listener {
     address: String,
     accept: Option<Token>,
-    /// Came in and not yet accepted.
+    /// The connections that are not accepted yet.
     backlog: VecDeque<(Connection, String)>,
 }
 
-/// What the driver itself does wrong, and its limits.
+/// The driver's own faults and limits.
 #[derive(Clone, Copy, Debug)]
 pub struct SimDriverOptions {
     /// The number of receive buffers.
     pub buffers: u16,
-    /// Bytes of each.
+    /// The size of each receive buffer.
     pub buffer_bytes: usize,
-    /// Chance of an accept to break its listener, per 1,000. The real driver retries transient errors by itself.
+    /// The chance that an accept breaks its listener, per 1,000. The real driver retries transient errors by
+    /// itself.
     pub accept_fails: u64,
-    /// Chance of a receive to bring less than there is, per 1,000.
+    /// The chance that a receive returns only a part of the available bytes, per 1,000.
     pub short_receives: u64,
-    /// Chance of an attempt to read or write a file to move fewer bytes than it should, per 1,000.
+    /// The chance that a file read or write is short, per 1,000.
     pub short_transfers: u64,
-    /// Files open past the page cache.
+    /// Whether files are opened for direct I/O.
     pub direct: bool,
 }
 
 /// Whether the node is starting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Mode {
-    /// Operations are carried out by the driver. With a number: so many more writes succeed, then the node is as good as dead.
+    /// The driver carries out the operations itself. With a number, the node crashes after that many further
+    /// writes.
     Starting(Option<u32>),
-    /// It died while it started.
+    /// The node has crashed during its startup.
     Dead,
-    /// The world carries out.
+    /// The world carries out the operations.
     Running,
 }
 
@@ -148,9 +151,9 @@ pub struct SimDriver {
     pub wall: Stamp,
     /// Outlives the driver.
     pub disk: Disk,
-    /// What happened since the last turn.
+    /// The completions since the last turn.
     pub ready: Vec<Completion>,
-    /// What is wanted since the last turn.
+    /// The requests since the last turn.
     pub io_requests: Vec<IoRequest>,
     pub(super) driver_options: SimDriverOptions,
     prng: Prng,
@@ -158,10 +161,10 @@ pub struct SimDriver {
     files: Vec<Option<Inode>>,
     /// The mounted file system, if the node repairs its files.
     pub(super) mounted: Option<Files>,
-    /// The segments of values and the log's mirror, which lie on the disk of the snapshots.
+    /// The open value segments and the log's mirror, which are on the disk of the snapshots.
     segments: SortedMap<FileId, fs::File>,
     operations: SortedMap<u64, FileOperation>,
-    /// Under way when the node died in the midst of a start.
+    /// The operations that were in flight when the node crashed during its startup.
     cut_short: Vec<FileOperation>,
     /// The token of each file operation, by its id.
     tokens: SortedMap<u64, Token>,
@@ -175,7 +178,7 @@ pub struct SimDriver {
 }
 
 impl SimDriver {
-    /// A driver in the midst of a start. After `writes` more it dies, if there is such a number.
+    /// Creates a driver for a node that is starting. With `writes`, the node crashes after that many writes.
     pub fn starting(
         disk: Disk,
         driver_options: SimDriverOptions,
@@ -208,25 +211,25 @@ impl SimDriver {
             spare: Vec::new(),
         }
     }
-    /// From now on the world carries out.
+    /// Ends the startup. From now on the world carries out the operations.
     pub fn run(&mut self) {
         assert!(self.operations.is_empty() && self.mode != Mode::Dead);
         self.mode = Mode::Running;
     }
-    /// Whether the start was cut short.
+    /// Whether the node has crashed during its startup.
     pub fn has_died(&self) -> bool {
         self.mode == Mode::Dead
     }
-    /// Operations on the log that are under way.
+    /// The number of operations on the log that are in flight.
     pub fn outstanding(&self) -> usize {
         self.operations.values().filter(|it| !matches!(it, FileOperation::Fetch { .. })).count()
     }
-    /// Connections that are open, with the bytes that wait in each.
+    /// The open connections, including those that are not accepted yet.
     pub fn connections(&self) -> impl Iterator<Item = Connection> {
         let waiting = self.listeners.values().flat_map(|l| l.backlog.iter().map(|(c, _)| *c));
         self.sockets.values().map(|s| s.connection).chain(waiting)
     }
-    /// The process is no more, and power perhaps either. Gives the disk back.
+    /// Kills the process, with a power failure if `power`. Returns the disk.
     pub fn die(mut self, power: bool) -> Disk {
         let under_way =
             self.cut_short.iter().chain(self.operations.values()).filter_map(|operation| match operation {
@@ -246,8 +249,8 @@ impl SimDriver {
     fn inode(&self, file: FileId) -> Inode {
         self.files[file.0 as usize].expect("a file that is open")
     }
-    /// Carries an operation out, or as much of it as the kernel does at once; then it goes on with the rest. Nothing happens when it
-    /// belongs to an earlier life.
+    /// Carries out an operation. If the kernel does only a part at once, the rest is requested again. Ignores
+    /// an operation of an earlier incarnation.
     pub fn finish(&mut self, operation: u64) {
         let Some(mut what) = self.operations.remove(&operation) else { return };
         let attempt = self.attempt(&mut what);
@@ -278,7 +281,7 @@ impl SimDriver {
         };
         self.ready.push(Completion { token, outcome, last: true });
     }
-    /// What the kernel does at once.
+    /// Carries out as much of an operation as one system call would.
     fn attempt(&mut self, what: &mut FileOperation) -> io::Result<Step> {
         match what {
             FileOperation::Write { inode, offset, buffer, durable, progress } => {
@@ -304,7 +307,8 @@ impl SimDriver {
             }
         }
     }
-    /// Perhaps only the first of these bytes: of a direct file whole sectors.
+    /// Returns the part of `left` that one attempt transfers. A short transfer takes only a prefix, which has
+    /// whole sectors with direct I/O.
     fn part(&mut self, left: Range<usize>) -> Range<usize> {
         let unit = if self.driver_options.direct { SECTOR } else { 1 };
         let short = self.driver_options.short_transfers;
@@ -315,7 +319,7 @@ impl SimDriver {
         let units = left.len().div_ceil(unit) as u64 - 1;
         left.start..left.start + unit * (1 + self.prng.below(units) as usize)
     }
-    /// An operation in a few words, while it is under way.
+    /// Describes an operation that is in flight.
     pub fn describe(&self, operation: u64) -> Option<String> {
         Some(match self.operations.get(&operation)? {
             FileOperation::Write { offset, buffer, .. } => {
@@ -386,7 +390,7 @@ impl SimDriver {
     pub(super) fn listeners(&self, address: &str) -> impl Iterator<Item = Fd> {
         self.listeners.iter().filter(move |(_, l)| l.address == address).map(|(fd, _)| Fd(*fd))
     }
-    /// A connection has come in.
+    /// Queues an incoming connection at a listener.
     pub fn knock(&mut self, listener: Fd, connection: Connection, peer: String) {
         let listening = self.listeners.get_mut(&listener.0).expect("a listener that was found");
         listening.backlog.push_back((connection, peer));
@@ -407,7 +411,7 @@ impl SimDriver {
             self.ready.push(Completion { token, outcome: Outcome::Accepted(fd), last: false });
         }
     }
-    /// A connection that was wanted is there, or not.
+    /// Completes a request to connect.
     pub fn connected(&mut self, token: Token, made: Result<(Connection, String), ErrorKind>) {
         let outcome = match made {
             Ok((connection, peer)) => Outcome::Connected(self.insert(connection, peer)),
@@ -423,12 +427,12 @@ impl SimDriver {
     pub fn is_waiting(&self, connection: Connection) -> bool {
         self.listeners.values().any(|l| l.backlog.iter().any(|(c, _)| *c == connection))
     }
-    /// Bytes have arrived.
+    /// Delivers bytes to a socket.
     pub fn arrive(&mut self, fd: Fd, bytes: Bytes) {
         self.sockets.get_mut(&fd.0).expect("an open socket").inbox.push_back(bytes);
         self.feed(fd.0);
     }
-    /// The other side has ended, or nothing more will come or go.
+    /// Signals that the other side has closed the connection, or with `broken` that it was reset.
     pub fn end(&mut self, fd: Fd, broken: bool) {
         let socket = self.sockets.get_mut(&fd.0).expect("an open socket");
         socket.ended = true;
@@ -442,7 +446,7 @@ impl SimDriver {
         }
         self.feed(fd.0);
     }
-    /// Hands what has arrived to the agent, as far as there are buffers.
+    /// Passes the received bytes to the agent, as long as there are free buffers.
     fn feed(&mut self, fd: u32) {
         let Some(socket) = self.sockets.get_mut(&fd) else { return };
         let Some(token) = socket.receive else { return };
@@ -472,7 +476,7 @@ impl SimDriver {
             self.ready.push(Completion { token, outcome, last: true });
         }
     }
-    /// Takes at most `space` bytes of what the socket has to send. The send is over when all is taken.
+    /// Takes at most `space` of the bytes that the socket has to send. The send completes when all are taken.
     pub fn pull(&mut self, fd: Fd, space: usize, out: &mut Vec<Bytes>) -> usize {
         let Some(socket) = self.sockets.get_mut(&fd.0) else { return 0 };
         let Some(sending) = &mut socket.send else { return 0 };
@@ -606,7 +610,8 @@ impl Driver for SimDriver {
     }
     fn submit(&mut self, op: Op, token: Token) {
         match op {
-            // A device writes it back long before damage at rest could need it.
+            // Sync the mirror at once. A real disk would write it back long before damage at rest could make
+            // it necessary.
             Op::Write { file, offset, buffer, .. } if self.segments.contains_key(&file) => {
                 let copy = &self.segments[&file];
                 let outcome = match copy.write_all_at(buffer.bytes(), offset).and_then(|()| copy.sync_all()) {
@@ -683,7 +688,7 @@ impl Driver for SimDriver {
     }
 }
 
-/// Nobody sleeps in the simulated world.
+/// A doorbell that does nothing, because no simulated thread sleeps.
 pub struct Silent;
 impl Doorbell for Silent {
     fn ring(&self) {}

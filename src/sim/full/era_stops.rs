@@ -1,18 +1,19 @@
-//! [`EraStops`]: checks what the replicas do while their group switches to another era.
+//! [`EraStops`] checks the replicas of a group during a protocol switch. An *era* is the period in which a
+//! group runs one protocol. It ends at a *stop slot*, which holds the stop command.
 
 use crate::violation::hold;
 use quorate_core::base::{GroupId, SortedMap, SortedSet};
 use quorate_replica::groups::Group;
 
-/// All replicas seal a log at one slot, and the next era begins with the data that they had there.
+/// All replicas stop a log at the same slot, and the next era begins with the data that they had there.
 const STOPPED_STATE: &str = "an era begins with the sealed state";
 /// No replica starts an era without a state while the others could form a quorum with it.
 const STOPPED_QUORUM: &str = "an era begins after a quorum is sealed";
 
-/// The slot of a seal, the keys and bytes of the state there, and the nodes that have reached it.
+/// A stop slot, the numbers of keys and bytes in the state there, and the nodes that have reached it.
 type Stop = (u64, (u64, u64), SortedSet<usize>);
 
-/// What the checkers know of the switches, by group and the era that they lead to.
+/// The observed switches, by group and the era that they lead to.
 #[derive(Default)]
 pub(super) struct EraStops {
     /// The number of Byzantine nodes, whose states are not checked.
@@ -20,7 +21,7 @@ pub(super) struct EraStops {
     stops: SortedMap<(GroupId, u32), Stop>,
     /// The eras that a core has begun.
     pub begun: SortedSet<(GroupId, u32)>,
-    /// The nodes that have begun one without a state.
+    /// The nodes that have begun an era without a state.
     pub left_behind: SortedSet<(GroupId, u32, usize)>,
 }
 
@@ -29,7 +30,7 @@ impl EraStops {
         EraStops { byzantine, ..EraStops::default() }
     }
 
-    /// Looks at a replica after a turn of its node.
+    /// Checks a replica after a turn of its node.
     pub fn check(&mut self, group: &Group, node: usize, is_lenient: bool) {
         let (id, state, era) = (group.id, group.handover.state(), group.handover.core_era());
         let data = (group.store.keys.get(), group.store.memory.get());
@@ -55,7 +56,7 @@ impl EraStops {
         }
     }
 
-    /// A node has `data` at the seal, or at the start of the era that follows it.
+    /// Checks the `data` that a node has at the stop slot, or at the start of the next era.
     fn reached(
         &mut self,
         era: (GroupId, u32),
@@ -117,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_switch_ends_although_one_member_missed_the_seal_one_restarts_and_one_is_lost() {
+    fn a_switch_ends_although_one_member_missed_the_stop_one_restarts_and_one_is_lost() {
         let (protocol, level, nodes, faults) = (ProtocolName::Pbft, SimLevel::Two, Some(4), Faults::NONE);
         let mut swarm = Swarm::of(
             1,

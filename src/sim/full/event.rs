@@ -6,15 +6,15 @@ use std::cmp::Ordering;
 /// What is going to happen.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// A node was to be called at this time.
+    /// A node's timer is due.
     Wake { node: usize, run_id: u64 },
-    /// A node has been left in the midst of its work.
+    /// A node continues work that its last turn left unfinished.
     GoOn { node: usize, run_id: u64 },
     /// A node is started.
     Start { node: usize },
-    /// A node has started, as far as its disk is concerned.
+    /// The disk operations of a node's startup have completed.
     Up { node: usize, run_id: u64 },
-    /// An operation on a disk is over.
+    /// A disk operation completes.
     File { node: usize, run_id: u64, operation: u64 },
     /// A segment of a stream arrives.
     Arrive { stream: u64, from: usize },
@@ -26,15 +26,15 @@ pub(super) enum Event {
     Deliver { node: usize },
     /// A node may learn that a carried message was lost.
     Lost { from: usize, to: usize },
-    /// A client wants something, or looks at its watch.
+    /// A client sends a request or checks its timeout.
     Client { index: usize, timer: u64 },
-    /// A node that goes down in order is gone.
+    /// A node's graceful shutdown ends.
     Gone { node: usize, run_id: u64 },
     /// A command on the operator's machine is due.
     Process { id: u64 },
     /// Stopped nodes start, and the network heals.
     OutagesEnd,
-    /// A disk works again as it should.
+    /// A disk's faults end.
     DiskWell { node: usize },
     /// The disks have more than their reserve again.
     SpaceReturns,

@@ -1,8 +1,10 @@
-//! What goes wrong: drawn after every event, with the chances of the seed's mixture.
+//! Injects faults into the whole-node simulation. They are drawn after every event, with the chances that the
+//! seed has selected.
 //!
-//! Bit rot and misdirected writes affect only snapshots and data that is at least three seconds old, and only a minority of nodes (with
-//! PBFT, as many as may fail in addition to the Byzantine ones). Until the log has written its durability marker, a corrupt batch looks
-//! like a torn one. So a node that crashes that soon after a misdirected write is treated as one whose disk falsely reported success.
+//! Bit rot and misdirected writes affect only snapshots and data that is at least three seconds old, and only
+//! a minority of nodes (with PBFT, as many as may fail in addition to the Byzantine ones). Until the log has
+//! written its durability marker, a corrupt batch looks like a torn one. So a node that crashes that soon
+//! after a misdirected write is treated as one whose disk falsely reported success.
 
 use super::event::Event;
 use super::inspect::id;
@@ -14,7 +16,8 @@ use crate::network::Break;
 use quorate_core::base::{GroupId, Prng};
 use quorate_replica::replica::agent::Question;
 
-/// Harm at rest hits what has lain for so long: before that a log cannot tell it from a write that never came to rest.
+/// The minimum age of data that is damaged at rest. A log cannot distinguish damage to younger data from a
+/// torn write.
 pub(super) const RESTS_AFTER_MS: u64 = 3_000;
 
 impl World {
@@ -22,7 +25,8 @@ impl World {
         self.prng.below(self.nodes.len() as u64) as usize
     }
 
-    /// A node whose disk is at work, if there is one: that is when a loss of power tears something.
+    /// Picks a node with disk operations in flight, if there is one, because a power failure then tears
+    /// writes.
     fn any_busy_node(&mut self) -> usize {
         let is_busy = |node: &usize| {
             self.nodes[*node].instance.as_ref().is_some_and(|instance| 0 < instance.driver.outstanding())
@@ -34,7 +38,7 @@ impl World {
         }
     }
 
-    /// Perhaps something goes wrong now.
+    /// Injects each kind of fault with its chance.
     pub(super) fn harm(&mut self) {
         let one_in = |prng: &mut Prng, chance| 0 < chance && prng.chance(chance, 100_000);
         let Swarm { crash, blackout, pause, split, reset, drain, step, tamper, replay, .. } = self.swarm;
@@ -102,7 +106,7 @@ impl World {
         self.plan(until, Event::GoOn { node, run_id: self.nodes[node].starts });
     }
 
-    /// A node crashes, and stays down until [`World::end_outages`].
+    /// Crashes a node, which stays down until [`World::end_outages`].
     pub(super) fn stop(&mut self, node: usize) {
         let power = self.prng.chance(1, 2);
         self.crash(node, power);
@@ -121,12 +125,12 @@ impl World {
         }
     }
 
-    /// Tells a leader to hand over.
+    /// Asks a leader to hand over its leadership.
     pub(super) fn transfer(&mut self, node: usize, group: GroupId, to: Option<usize>) {
         let now = self.nodes[node].local(self.now);
         if let Some(shard) = self.shard(node, group) {
             shard.transfer(now, group, to.map(id));
-            // Any input makes the agent end the burst.
+            // Send any input, to make the agent run a turn.
             let instance = self.nodes[node].instance.as_ref().expect("it has a shard");
             instance.probe.question(self.shard_of(group) as u8, Question::Members(Box::new(drop)));
             self.nudge(node);
@@ -192,7 +196,7 @@ impl World {
         }
         self.restore_backup();
     }
-    /// It holds until the node starts again.
+    /// Makes a node see `free` bytes of free disk space, until it restarts.
     pub(super) fn assume_free_bytes(&mut self, node: usize, free: u64) {
         let Some(instance) = &self.nodes[node].instance else { return };
         instance.directory.storage().assume_space([free, 1 << 30]);
@@ -213,7 +217,7 @@ impl World {
         }
     }
 
-    /// A connection is cut in the midst of whatever travels over it: both sides hear of it.
+    /// Resets a random connection. The bytes in flight are lost, and both sides are notified.
     fn reset(&mut self) {
         if self.streams.is_empty() {
             return;
@@ -234,7 +238,7 @@ impl World {
         }
     }
 
-    /// A node is told to go down in order, and is gone when it is done or a little later.
+    /// Begins a graceful shutdown of a node. It exits when it is done, or after 2 s.
     pub(super) fn drain(&mut self, node: usize) {
         let Some(instance) = &self.nodes[node].instance else { return };
         instance.ending.drain.set(1);

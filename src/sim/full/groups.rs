@@ -1,7 +1,8 @@
-//! The properties of a run with several groups.
+//! Checks the properties of a whole-node run with several groups.
 //!
-//! - All nodes hold the same catalog at each version, and no creation hides an acknowledged key.
-//! - After healing, every group with a quorum takes writes at every node, also while another group has none.
+//! - All nodes hold the same catalog at each version, and creating a class hides no acknowledged key.
+//! - After healing, every group with a quorum accepts writes at every node, even while another group has no
+//!   quorum.
 //! - At rest, each log is within its bound, and no snapshot of a dropped group is left.
 
 use super::inspect::id;
@@ -22,7 +23,7 @@ const INDEPENDENCE: &str = "progress beside a stalled group";
 const BOUNDED_LOG: &str = "bounded log";
 const BOUNDED_SNAPSHOTS: &str = "bounded snapshot files";
 
-/// What the world keeps about the groups of a run.
+/// The checker's state for the groups of a run.
 pub(super) struct GroupRun {
     /// The voters of group 1, if they have changed.
     first: Option<Configuration>,
@@ -31,7 +32,7 @@ pub(super) struct GroupRun {
     pub genesis: Arc<Catalog>,
     router: Router,
     versions: SortedMap<u64, Arc<Catalog>>,
-    /// What each node had at its last check.
+    /// The catalog of each node at its last check.
     followed: SortedMap<usize, Arc<Catalog>>,
     /// The prefixes that operators have asked for, and those that they have begun to drop. None is used twice.
     pub new_prefixes: Vec<String>,
@@ -42,7 +43,7 @@ pub(super) struct GroupRun {
     stage: Stage,
     /// The nodes at which a group has acknowledged a write in this stage.
     served: SortedSet<(usize, GroupId)>,
-    /// The groups that owe a write at the node that `World::wanted` names.
+    /// The groups that have yet to acknowledge a write at the node that `World::wanted` names.
     owing: Vec<GroupId>,
     probes: u64,
 }
@@ -61,7 +62,8 @@ enum Stage {
     Changes,
     /// Each group takes a write at each node.
     Writes,
-    /// The same while this node is cut off, which leaves a group without a quorum.
+    /// Each group takes a write at each other node while this node is cut off, which leaves some group
+    /// without a quorum.
     Isolated(usize),
     Done,
 }
@@ -87,7 +89,7 @@ impl GroupRun {
         }
     }
 
-    /// A node follows `catalog`.
+    /// Checks the `catalog` that a node follows.
     pub fn follows(&mut self, node: usize, catalog: &Arc<Catalog>, is_lenient: bool) {
         if self.followed.insert(node, catalog.clone()).is_some_and(|last| Arc::ptr_eq(&last, catalog)) {
             return;
@@ -115,7 +117,7 @@ impl GroupRun {
         }
     }
 
-    /// `node` has acknowledged a write to `key`.
+    /// Records that `node` has acknowledged a write to `key`.
     pub fn acknowledged(&mut self, node: usize, key: String) {
         self.served.insert((node, self.router.group_of(key.as_bytes())));
         let is_parents = |prefix: &&String| {
@@ -128,8 +130,8 @@ impl GroupRun {
         }
     }
 
-    /// A fresh key in each group that owes a write. It has the prefix of a dropped class where one lies in that group, because the fence
-    /// must be gone.
+    /// Returns a fresh key for each group in `owing`. If a dropped class's prefix now belongs to the group,
+    /// the key has that prefix, to check that the prefix is no longer fenced.
     pub fn probe_keys(&mut self) -> Vec<String> {
         let mut keys = Vec::new();
         for group in &self.owing {
@@ -149,7 +151,8 @@ impl GroupRun {
         self.catalog.active().all(|class| self.has_quorum(class, nodes))
     }
 
-    /// Finds the first of `nodes` at which groups with a quorum among them owe a write.
+    /// Finds the first of `nodes` at which some groups with a quorum among `nodes` have yet to acknowledge a
+    /// write.
     fn find_owing(&mut self, nodes: &[usize]) -> Option<usize> {
         let owed = |node: usize| {
             let serving = self.catalog.active().filter(|it| {
@@ -202,7 +205,8 @@ fn without(nodes: &[usize], node: usize) -> Vec<usize> {
 }
 
 impl World {
-    /// Advances the healing of the groups, and returns whether it is complete. Meanwhile `wanted` names the node that owes writes.
+    /// Advances the healing of the groups, and returns whether it is complete. Meanwhile `wanted` names the
+    /// node at which writes are still needed.
     pub(super) fn heal_groups(&mut self, live: &[usize]) -> bool {
         let (is_operating, now) = (self.is_operating(), self.members.newest());
         let Some(groups) = &mut self.groups else { return true };
@@ -249,7 +253,7 @@ impl World {
         false
     }
 
-    /// The first excess on the disks of these nodes, and the node's index.
+    /// Returns the first bound that the disks of these nodes exceed, with the node's index.
     pub(super) fn excess_on_disk(&self, live: &[usize]) -> Option<(usize, Excess)> {
         self.groups.as_ref()?;
         live.iter().find_map(|index| {
@@ -265,7 +269,8 @@ impl World {
         })
     }
 
-    /// Healing has taken too long. Fails if a property of groups explains that, and otherwise says what the groups wait for.
+    /// Called when healing has taken too long. Fails if a violated property of groups explains that, and
+    /// otherwise describes what the groups wait for.
     pub(super) fn explain_groups(&self, excess: Option<(usize, Excess)>, nodes: &str) -> Option<String> {
         let groups = self.groups.as_ref()?;
         match excess {
@@ -293,7 +298,8 @@ impl World {
     }
 }
 
-/// A group has its newest snapshot, and perhaps a damaged one that a start passed over.
+/// Checks the numbers of snapshot files. A group has its newest snapshot, and perhaps a damaged one that
+/// recovery has skipped.
 fn excess_snapshot(mut files: impl Iterator<Item = (GroupId, usize)>, catalog: &Catalog) -> Option<Excess> {
     let (group, count) = files.find(|(group, count)| catalog.has_dropped(*group) || 2 < *count)?;
     Some(Excess::Snapshots(format!("group {group} has {count} files")))

@@ -15,14 +15,14 @@ use quorate_store::Store;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-/// Who waits for the replies to a batch.
+/// The workload that waits for the replies to a batch.
 pub(super) enum Waiter {
     Bank(bank::Call),
     Counter(counters::Call),
     Eventual(eventual::Call),
     /// With the number of a large value.
     Large(usize),
-    /// A directed scenario, which finds them in [`Calls::last`].
+    /// A directed scenario, which finds the replies in [`Calls::last`].
     Scenario,
     Nobody,
 }
@@ -49,7 +49,7 @@ pub(super) fn index(node: NodeId) -> usize {
     usize::from(node.0) - 1
 }
 
-/// Encodes commands whose words are separated by spaces.
+/// Encodes commands whose arguments are separated by spaces.
 pub(super) fn encode(commands: &[&str]) -> Vec<u8> {
     let mut body = Vec::new();
     for command in commands {
@@ -152,7 +152,7 @@ impl World {
         self.turn(node);
     }
 
-    /// After a turn of `node`.
+    /// Passes the new replies to their waiters. Call it after a turn of `node`.
     pub(super) fn take_replies(&mut self, node: usize) {
         while let Ok((waiter, result)) = self.calls.answered.1.try_recv() {
             let result = result.map(|Replies { bytes, ends }| {

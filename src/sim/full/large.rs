@@ -1,4 +1,5 @@
-//! Large values with a time to live, which outgrow the quota of their class, so that its replicas evict them.
+//! A workload of large values with a time to live. They outgrow the quota of their class, so that its
+//! replicas evict them.
 
 use super::inspect::Waiter;
 use super::operator::Command;
@@ -11,7 +12,8 @@ use quorate_resp::blob::{CHUNK_BYTES, Part, Reference, Window};
 use quorate_resp::{Op, batch};
 use quorate_store::{Replies, Store};
 
-/// A large value that is there has the bytes that were sent. One that was acknowledged is missing only if its class may evict it.
+/// A stored large value has the bytes that were sent. An acknowledged value is missing only if its class may
+/// evict it.
 const WHOLE: &str = "large values are whole";
 
 const VALUES_MAX: usize = 28;
@@ -27,7 +29,7 @@ pub(super) struct Large {
     pub values: Vec<bool>,
     /// The operator has asked for eviction.
     pub may_evict: bool,
-    /// The acknowledged ones that replicas lack in the end.
+    /// The number of acknowledged values that replicas lack in the end.
     pub evicted: u64,
 }
 
@@ -58,13 +60,13 @@ fn ask(store: &mut Store, op: Op, argument: &[u8]) -> Option<Vec<u8>> {
 }
 
 impl World {
-    /// The name and the prefix of the class that gets them.
+    /// The name and the prefix of the class that gets the large values.
     fn large_class(&self) -> Option<(String, String)> {
         let class = self.swarm.groups.as_ref().filter(|_| self.swarm.has_large_values)?.classes.first()?;
         (!class.protocol.capabilities().is_eventual()).then_some((class.name.clone(), class.prefix.clone()))
     }
 
-    /// One hash tag keeps them in one partition.
+    /// The key of a large value. One hash tag keeps all of them in one partition.
     fn large_key(&self, number: usize) -> Option<String> {
         self.large_class().map(|(_, prefix)| format!("{prefix}{{large}}{number}"))
     }
@@ -88,7 +90,8 @@ impl World {
         }
     }
 
-    /// The command that makes their class a cache, once it has some. No other key of it has a time to live.
+    /// Returns the command that turns on eviction for the class, once it has some large values. No other key
+    /// of the class has a time to live.
     pub(super) fn begin_eviction(&mut self) -> Option<Command> {
         let (name, _) =
             self.large_class().filter(|_| !self.large.may_evict && 3 < self.large.values.len())?;
@@ -98,7 +101,7 @@ impl World {
         Some(Command::Submit(Request::Quota(name, QUOTA_BYTES, Some(policies[self.prng.below(4) as usize]))))
     }
 
-    /// After the faults, once the replicas are equal.
+    /// Checks the large values after the faults, once the replicas are equal.
     pub(super) fn check_large_values(&mut self, live: &[usize]) {
         let catalog = self.catalog();
         let class = self.large_class().and_then(|(name, _)| catalog.named(&name));
@@ -106,7 +109,7 @@ impl World {
         for (number, is_acknowledged) in self.large.values.clone().into_iter().enumerate() {
             let key = self.large_key(number).expect("it was sent");
             for &node in live {
-                // Values may be cold.
+                // Enter the node's simulated environment, because the values may have to be read from disk.
                 let (mut data_disk, instance) =
                     (self.nodes[node].data_disk.clone(), self.nodes[node].instance.as_ref());
                 let _entered = instance

@@ -1,4 +1,5 @@
-//! The nodes of the cluster as they come and go. Those after the initial ones are down until an operator needs them.
+//! Tracks and checks the membership of a simulated cluster as nodes join and leave. The nodes after the
+//! initial ones are down until an operator needs them.
 
 use super::event::Event;
 use super::inspect::{id, index};
@@ -20,7 +21,7 @@ const WITNESS_IS_EMPTY: &str = "witnesses apply nothing";
 /// Why a node that has not joined is down.
 pub(super) const UNUSED: &str = "it has not joined";
 
-/// What a seed draws of the changes of members.
+/// The parameters of the membership changes that a seed selects.
 #[derive(Clone, Copy, Debug)]
 pub struct MemberMix {
     /// The initial members. The other nodes are spares.
@@ -37,7 +38,7 @@ impl MemberMix {
     }
 }
 
-/// What the checkers know of the members.
+/// The checkers' view of the membership.
 pub(super) struct Members {
     /// Every membership that a node has followed. The last is the newest committed one.
     epochs: SortedMap<u64, Membership>,
@@ -45,9 +46,9 @@ pub(super) struct Members {
     pub catalog: Arc<Catalog>,
     /// The nodes that are witnesses, or are to become ones.
     witnesses: NodeSet,
-    /// The later nodes that the cluster may have heard of.
+    /// The later nodes that the cluster may know of.
     pub used: NodeSet,
-    /// Those that were given to healing.
+    /// The nodes that were registered as spares for healing.
     pub spares: NodeSet,
     /// The nodes that are down for good, by the operator's choice.
     pub destroyed: NodeSet,
@@ -95,7 +96,7 @@ impl Members {
 }
 
 impl World {
-    /// After a turn of `node`.
+    /// Checks the membership and the catalog of `node` after its turn.
     pub(super) fn follow_members(&mut self, node: usize) {
         let Some(instance) = self.nodes[node].instance.as_ref().filter(|_| self.swarm.members.is_some())
         else {
@@ -143,7 +144,7 @@ impl World {
                 && !self.is_operating()
     }
 
-    /// Whether every class can do without a node. One with a witness may not.
+    /// Whether every class can survive the loss of `node`. A class with a witness is assumed not to.
     pub(super) fn can_lose(&self, node: NodeId) -> bool {
         let (now, catalog) = (self.members.newest(), self.catalog());
         let rest = now.nodes().iter().filter(|other| *other != node).collect();
@@ -161,8 +162,9 @@ impl World {
         self.members.stranded.insert(node);
         self.take_out(node, "it is destroyed");
     }
-    /// Stops each Byzantine node that ignores a change of members while it hosts a class that tolerates only crashes. As that class's
-    /// leader it would keep a new member out, and such a class promises nothing against it.
+    /// Stops each Byzantine node that ignores a change of members while it hosts a class that tolerates only
+    /// crashes. As that class's leader it would keep a new member out, and such a class gives no guarantee
+    /// against a Byzantine node.
     pub(super) fn stop_outdated_attackers(&mut self) {
         let (catalog, epoch) = (self.catalog(), self.members.newest().epoch);
         for node in self.byzantine.and(self.members.newest().nodes()).iter() {
@@ -191,7 +193,7 @@ impl World {
         if members::has_learners(&self.common.config) {
             let (certificate, catalog) =
                 (EpochCertificate::unsigned(Vote::default(), self.members.newest().clone()), self.catalog());
-            // The configuration has the members of epoch 0.
+            // Epoch 0 needs no certificate, because the configuration has its members.
             let certificates = Vec::from_iter((0 < certificate.membership.epoch).then_some(certificate));
             self.start_joiner(node, &certificates, Some(&*catalog).filter(|it| it.signature.is_some()));
         }
@@ -212,8 +214,9 @@ impl World {
         }
     }
 
-    /// What docs/operating/members.md leaves to the operator: it stops the nodes that were refused, or were removed and have handed over, and
-    /// gives the file `members` to one that knows none of the others.
+    /// Does the tasks that docs/operating/members.md leaves to the operator. It stops the nodes that were
+    /// refused, or were removed and have handed over their writes. It gives the file `members` to a node that
+    /// knows no current member.
     pub(super) fn tend_nodes(&mut self) {
         let (now, is_idle) = (self.members.newest().clone(), !self.is_operating());
         for node in (0..self.nodes.len()).map(id) {

@@ -1,5 +1,6 @@
-//! The messages between replicas. The world sees them before they are framed, and can carry them past the connections. Unlike the bytes of
-//! a stream, they can then be lost, repeated, reordered, held back and forged one by one.
+//! Intercepts the messages between replicas before they are framed, and can deliver them without the
+//! simulated connections. Such a message is *carried*. Unlike the bytes of a stream, carried messages can be
+//! lost, repeated, reordered, delayed and forged one by one.
 
 use super::event::Event;
 use super::inspect::index;
@@ -16,14 +17,15 @@ use quorate_replica::replica::{Effects, ReplicaAgent};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
-/// The cores' invariants are checked after one turn in so many, because that takes time in proportion to their logs.
+/// The cores' invariants are checked after one in this many turns, because that takes time in proportion to
+/// their logs.
 const CHECK_EVERY: u64 = 16;
 
-/// Which messages the world carries.
+/// Which messages bypass the connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Carried {
     None,
-    /// Those of the cores, between nodes that have a connection.
+    /// The messages of the protocol cores, between nodes that have a connection.
     OfCores,
     /// Also forwarded requests, and also without a connection.
     All,
@@ -36,7 +38,7 @@ impl Carried {
     }
 }
 
-/// What a node's replicas have done in one turn.
+/// The output of a node's replicas in one turn.
 #[derive(Default)]
 pub(super) struct Output {
     pub sent: Vec<Outgoing>,
@@ -46,13 +48,13 @@ pub(super) struct Output {
     pub log_reads: Vec<GroupId>,
 }
 
-/// What a node's taps share with the world.
+/// The state that the hooks (taps) on a node's replicas share with the simulation.
 #[derive(Default)]
 pub(super) struct Port {
     output: Output,
-    /// By shard.
+    /// The messages to deliver, by shard.
     inboxes: SortedMap<usize, VecDeque<Opened>>,
-    /// Nothing reaches the node's stores until it restarts.
+    /// If set, no entry reaches the node's stores until it restarts.
     pub stalls_stores: bool,
 }
 
@@ -88,9 +90,10 @@ impl Tap for ShardTap {
 #[derive(Default)]
 pub(super) struct Messages {
     pub ports: SortedMap<usize, Arc<Mutex<Port>>>,
-    /// The links with a delay of their own, in milliseconds. `None` loses everything, and neither end notices.
+    /// The links with a delay of their own, in milliseconds. With `None`, a link drops every message, and
+    /// neither end notices.
     pub delays: SortedMap<(usize, usize), Option<u64>>,
-    /// Messages of this kind stay in the network.
+    /// Messages that match this predicate are held in the network.
     pub holds: Option<fn(&Message) -> bool>,
     /// The number of messages that the cores of each group have sent.
     pub sent: SortedMap<GroupId, u64>,
@@ -101,7 +104,7 @@ pub(super) struct Messages {
 }
 
 impl World {
-    /// A node has started.
+    /// Attaches the taps to a node that has just started.
     pub(super) fn attach_taps(&mut self, node: usize) {
         let Some(carried) = self.swarm.carried else { return };
         let port = Arc::<Mutex<Port>>::default();
@@ -132,7 +135,8 @@ impl World {
 
     /// Sends a message after `hold` nanoseconds.
     pub(super) fn transmit(&mut self, from: usize, to: usize, mut outgoing: Outgoing, hold: u64) {
-        // On a real link, the handshake first tells which incarnation the position belongs to.
+        // On a real link, the handshake first establishes which incarnation the log position belongs to. So
+        // omit the position if the receiver does not know this incarnation yet.
         if let Message::Forward(forward::Message::Report { position, .. }) = &mut outgoing.message
             && self.nodes[from]
                 .instance
@@ -208,7 +212,8 @@ impl World {
         }
     }
 
-    /// The sender learns of a loss once the link works again. After a restart, the new connection tells it.
+    /// Notifies the sender of a loss once the link works again. After a restart, the new connection does that
+    /// instead.
     pub(super) fn report_loss(&mut self, from: usize, to: usize) {
         if let (Some(instance), Some(_)) = (&self.nodes[from].instance, &self.nodes[to].instance) {
             if !self.can_carry(from, to) {

@@ -23,9 +23,9 @@ pub struct GroupMix {
     pub operators: usize,
     /// An operator waits up to this long between two changes.
     pub pause_us: u64,
-    /// Clients ask for relaxed order, although the check of order stays on. It then has to fail.
+    /// Makes clients ask for relaxed order while the order checker stays on. That checker must then fail.
     pub relaxed: bool,
-    /// Another operator switches the classes of the configuration between all protocols.
+    /// Whether another operator switches the classes of the configuration between all protocols.
     pub switches: bool,
 }
 

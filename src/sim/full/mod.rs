@@ -1,6 +1,6 @@
 //! Level 2 of the simulator: whole nodes. It runs all agents as `node::wiring` connects them, with real
 //! frames, handshakes, log files, recovery and client connections, over simulated disks and sockets, in one
-//! thread. As at level 1, a run is a function of its seed.
+//! thread. As at level 1, a run depends only on its seed.
 //!
 //! - [`World`]: the cluster, first under faults and then healed, and its clients, whose histories are
 //!   checked.
@@ -8,9 +8,9 @@
 //!   Byzantine nodes. [`GroupMix`]: the same for several groups and shards.
 //! - `driver`: the simulated `io::Driver`, which operates on `disk` and `sockets`.
 //!
-//! The snapshot managers and the admin endpoint run as tasks of a simulated `sync::env`. A core's event loop
-//! (`node`) is not production code. It runs the agents in an order drawn from the seed, so one core covers
-//! every placement.
+//! The snapshot managers and the admin endpoint run as tasks of a simulated `sync::env`. The event loop
+//! (`node`) is not production code. It runs the agents in an order drawn from the seed, so one loop covers
+//! every placement of agents on threads.
 
 mod admin;
 mod bank;

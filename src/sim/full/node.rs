@@ -1,4 +1,5 @@
-//! A node of the simulated world: all agents that `node::wiring` makes, around one simulated driver, in one thread.
+//! A node of the whole-node simulation: all agents that `node::wiring` creates, on one simulated driver, in
+//! one thread.
 
 use super::disk::{Disk, DiskFaultCounts};
 use super::driver::{Silent, SimDriver, SimDriverOptions};
@@ -39,11 +40,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-/// Passes over all agents in one turn, after which time must go on.
+/// The most passes over all agents in one turn, after which time must advance.
 const PASSES_MAX: usize = 64;
 const SCRUB_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Randomness for handshakes: a function of the seed.
+/// Deterministic randomness for handshakes.
 pub struct Seeded(pub Prng);
 
 impl Entropy for Seeded {
@@ -70,13 +71,12 @@ pub(super) fn admin_token() -> Token {
     token::from_entropy([3; 32])
 }
 
-/// What a running node consists of.
+/// A running node: its driver, its agents and its admin thread.
 pub struct Instance {
     /// Its driver, with the disk of the log.
     pub driver: SimDriver,
     /// Shard by shard in the order of the wiring, which is that of `Token::agent`.
     pub(super) agents: Vec<Box<dyn NodeAgent>>,
-    /// The admin thread.
     pub admin_thread: SimAdminThread,
     pub(super) services: Services,
     pub(super) directory: Directory,
@@ -86,27 +86,27 @@ pub struct Instance {
     pub status: ReplicaStatus,
     /// The state that the store publishes.
     pub store: StoreStatus,
-    /// The numbers of an orderly end.
+    /// The shared counters of a graceful shutdown.
     pub ending: Ending,
     pub(super) incarnation: u64,
     /// The newest durable batch of the log.
     pub(super) position: SharedCounter,
-    /// Of each shard.
+    /// The peer counters of each shard.
     pub(super) peers: Vec<BTreeMap<NodeId, PeerCounters>>,
     /// The agents whose thread is busy with a long command.
     pub(super) stalled: &'static [&'static str],
     completions: Vec<Completion>,
-    /// In how many passes of the last turn each agent had something to do, the keeper last.
+    /// For each agent, the number of passes of the last turn in which it did work. The admin thread is last.
     restless: Vec<u64>,
 }
 
-/// A node whose agents are connected and have not begun.
+/// A node whose agents are connected and have not started.
 struct Parts {
     directory: Directory,
     services: Services,
     agents: Vec<Box<dyn NodeAgent>>,
     peers: Vec<BTreeMap<NodeId, PeerCounters>>,
-    /// What `Instance` keeps of shard 0.
+    /// The handles of shard 0 that `Instance` keeps.
     first: (ReplicaStatus, SharedCounter, StoreStatus, Ending, Caller),
     incarnation: u64,
 }
@@ -116,30 +116,30 @@ struct Parts {
 pub enum Down {
     /// It crashed and will come back.
     Crashed,
-    /// It would not start with what it found on its disks.
+    /// It refused to start, or is kept down, for this reason.
     Refused(String),
 }
 
-/// What a turn came to.
+/// The result of a turn.
 #[derive(Debug, Default)]
 pub struct Turn {
-    /// Somebody still has something to do.
+    /// Whether some agent still has work.
     pub unfinished: bool,
-    /// Nobody had anything to do.
+    /// Whether no agent had any work.
     pub was_idle: bool,
-    /// An agent cannot go on: the node ends.
+    /// The failure of an agent, which stops the node.
     pub failure: Option<String>,
 }
 
-/// What all nodes of a world have in common.
+/// The settings and keys that all nodes of a run share.
 pub struct Common {
-    /// Of the first node; others differ in id and addresses.
+    /// The configuration of the first node. The others differ in id and addresses.
     pub(super) config: Resolved,
     pub(super) sizes: Sizes,
     pub(super) driver_options: SimDriverOptions,
     /// The PBFT settings; `None` if all groups run Raft.
     pub(super) pbft: Option<Pbft>,
-    /// What makes some of its nodes lie, and hear what the others say.
+    /// The attackers that control the Byzantine nodes, and eavesdrop on the others.
     coalitions: Vec<Coalition>,
     pub(super) secrets: Vec<SecretKey>,
     /// The nodes after the initial members.
@@ -248,9 +248,9 @@ pub fn data() -> PathBuf {
 pub struct Node {
     /// The node's index, from 0.
     pub index: usize,
-    /// Counts its lives, in vain begun ones included.
+    /// The number of the node's starts, including failed ones.
     pub starts: u64,
-    /// Why it is down; it has a `instance` otherwise.
+    /// Why the node is down. Otherwise it has an `instance`.
     pub down: Option<Down>,
     /// The running process; `None` while the node is down.
     pub instance: Option<Instance>,
@@ -260,13 +260,14 @@ pub struct Node {
     pub data_disk: Disk,
     /// The snapshot manager's counters from the node's earlier runs.
     pub kept: snapshots::Counts,
-    /// How it lies if it does, or else which of the liars overhear it.
+    /// The number of the attack that the node runs if it is Byzantine, or else of the coalition that
+    /// eavesdrops on it.
     pub turn: SharedCounter,
     /// Local time is `offset + now * rate / 1000`.
     pub rate: u64,
     /// The local monotonic time at world time 0, in nanoseconds.
     pub offset: u64,
-    /// The wall clock is so many milliseconds ahead.
+    /// The offset of the wall clock, in milliseconds.
     pub wall: u64,
     /// The incarnations and log positions that each shard saw of its peers in earlier starts: the files of `node::safeguards`.
     seen: SortedMap<(usize, NodeId), (u64, u64)>,
@@ -322,7 +323,7 @@ impl Node {
     pub fn clock(&self, now: u64) -> Stamp {
         Stamp(self.wall + now / 1_000_000)
     }
-    /// When, in the world's time, its monotonic clock will show `local`.
+    /// Converts a time on the node's monotonic clock to the world time.
     pub fn world_time(&self, local: Instant) -> u64 {
         local.0.saturating_sub(self.offset).div_ceil(self.rate).saturating_mul(1000)
     }
@@ -333,7 +334,7 @@ impl Node {
             None => self.disk.as_mut().expect("a disk is with its node or its driver"),
         }
     }
-    /// Runs `work` with the shelf as its file system, without faults.
+    /// Runs `work` with the data disk as its file system, without faults.
     pub(super) fn with_files<T>(&mut self, work: impl FnOnce() -> T) -> T {
         self.data_disk.with_files(work)
     }
@@ -345,13 +346,13 @@ impl Node {
     pub(super) fn store_members(&mut self, membership: &Membership) {
         self.with_files(|| members::stored::write(&data(), membership)).expect("no write fails");
     }
-    /// What went wrong on its disks so far.
+    /// The faults that have occurred on its two disks.
     pub fn harms(&mut self) -> [DiskFaultCounts; 2] {
         [self.disk().harms, self.data_disk.harms]
     }
 
-    /// Begins a life. With `writes` the node dies when it has written so often, if it has not started by then. Gives back how long it
-    /// took on its own clock, or `None` when there is no life.
+    /// Starts the node. With `writes`, it crashes after that many writes, unless it has started by then.
+    /// Returns the duration of the startup on its own clock, or `None` if it has not started.
     pub fn start(
         &mut self,
         common: &Common,
@@ -371,7 +372,7 @@ impl Node {
             Process::new(seed ^ 1, common.file_delay, common.driver_options.short_transfers)
                 .with_sizes(common.sizes),
         );
-        // A start that fails to write is covered by the disk of the log.
+        // Suspend the data disk's write errors. The log's disk already covers failed writes during startup.
         let (errors_due, mut data_disk) =
             (std::mem::take(&mut self.data_disk.errors_due), std::mem::take(&mut self.data_disk));
         let entered = admin_thread.process.enter(begun, wall, &mut data_disk);
@@ -385,7 +386,7 @@ impl Node {
             let boot =
                 |shard| boot_shard(&mut known, &directory, shard, &secrets, &mut driver, &mut entropy, files);
             let shards = (0..config.cluster.shards).map(boot).collect::<Result<Vec<_>, _>>()?;
-            // Replicas must agree whatever they have in memory.
+            // Vary the cache size, because replicas must agree whichever values they have in memory.
             let cache_bytes = [0, 1 << 10, u64::MAX][(self.index + self.starts as usize) % 3];
             directory.storage().set_limits(cache_bytes, u64::MAX);
             self.wire(common, directory, &secrets, shards, entropy, &admin_thread.events)
@@ -401,7 +402,7 @@ impl Node {
             }
             Err(error) => {
                 self.disk = Some(driver.die(false));
-                self.down = Some(match is_passing(&error) {
+                self.down = Some(match is_transient(&error) {
                     true => Down::Crashed,
                     false => Down::Refused(error.to_string()),
                 });
@@ -488,7 +489,7 @@ impl Node {
         });
     }
 
-    /// Ends a life: the process is killed, or power is lost.
+    /// Crashes the node: kills the process, with a power failure if `power`.
     pub fn crash(&mut self, power: bool, seed: u64) {
         let Some(instance) = self.instance.take() else { return };
         self.kept.add(instance.admin_thread.counts);
@@ -516,8 +517,8 @@ impl Node {
     }
 }
 
-/// Errors of a start that say nothing of what is stored.
-fn is_passing(error: &RunError) -> bool {
+/// Whether a startup error is transient, so that it says nothing about the stored data.
+fn is_transient(error: &RunError) -> bool {
     use quorate_runtime::log::{LogError, SuperblockError};
     matches!(
         error,
@@ -532,7 +533,8 @@ impl Instance {
         of_shard.into_iter().flatten().for_each(|agent| agent.report(to));
     }
 
-    /// The agents that never came to an end of their work in a whole turn, with how often they worked in it.
+    /// The agents that were busy in at least half of `PASSES_MAX` passes of the last turn, each with its
+    /// number of busy passes.
     pub fn restless(&self) -> Vec<(&'static str, u64)> {
         let names = self.agents.iter().map(|agent| agent.name()).chain(["keeper"]);
         names
@@ -555,7 +557,8 @@ impl Instance {
         Turn { unfinished: true, was_idle: false, failure: None }
     }
 
-    /// Lets every agent work once, in any order; a slow one perhaps not.
+    /// Lets every agent work once, in random order. An agent may be skipped, as if its thread were slow.
+    /// Returns the amount of work, and whether any was skipped.
     fn pass(&mut self, prng: &mut Prng, skip_per_mille: u64) -> (usize, bool) {
         self.driver.reap(&mut self.completions);
         let mut done = self.completions.len();
@@ -594,7 +597,7 @@ impl Instance {
         (done, skipped)
     }
 
-    /// How it stands, for people.
+    /// Describes the node's state, for failure messages.
     pub fn standing(&self) -> String {
         let followers = self.status.followers.lock().unwrap_or_else(PoisonError::into_inner);
         let groups = self.directory.latest();
@@ -636,14 +639,14 @@ impl Instance {
             groups.all.values().skip(1).map(other).collect::<String>(),
         )
     }
-    /// Who wants to be called at once.
+    /// The agents whose deadline has passed.
     pub fn due_agents(&self) -> Vec<&'static str> {
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= self.driver.now);
         let agents = self.agents.iter().filter(|agent| is_due(agent.deadline())).map(|agent| agent.name());
         let admin_thread = is_due(self.admin_thread.deadline()).then_some("keeper");
         agents.chain(admin_thread).collect()
     }
-    /// When it is to be called although nothing has happened.
+    /// The time at which the next turn is due, even without any input.
     pub fn deadline(&self) -> Option<Instant> {
         let running = self
             .agents
@@ -657,7 +660,7 @@ impl Instance {
     }
 }
 
-/// The parts of a configuration that no swarm draws.
+/// The base configuration, with the settings that the seed does not select.
 pub fn base_config(cluster: Cluster) -> Resolved {
     let (dir, ms) = (data(), Duration::from_millis);
     let own = cluster.members[0].clone();

@@ -1,35 +1,45 @@
-//! The scenario of `quorate sim --operations`: classes of all seven kinds, regions, reads in every mode, and an operator who does everything.
+//! The scenario of `quorate sim --operations`: classes of all seven protocols, regions, reads in every mode,
+//! and an operator that uses every command.
 //!
-//! The seed draws 3 to 12 nodes, four regions or none, the protocol of group 1, an eventual class, and classes of the other six kinds.
-//! Clients use every class at any node, and read in every mode. An operator runs one command after another, each in a simulated process
-//! that talks to the admin endpoints:
+//! The seed draws 3 to 12 nodes, four regions or none, the protocol of group 1, an eventually consistent
+//! class, and classes of the other six protocols. Clients use every class at any node, and read in every
+//! mode. An operator runs one command after another, each in a simulated process that talks to the admin
+//! endpoints:
 //!
-//! - It adds, promotes, removes and replaces nodes, and the members of single classes. Many requests are unfit, and some are dry runs.
-//! - It resizes and rebalances classes, switches protocols, rotates the keys of nodes, changes quotas, and drains and restarts nodes. In a
-//!   quarter of the runs, a second operator creates and drops classes.
+//! - It adds, promotes, removes and replaces nodes, and the members of single classes. Many requests are
+//!   invalid, and some are dry runs.
+//! - It resizes and rebalances classes, switches protocols, rotates the keys of nodes, changes quotas, and
+//!   drains and restarts nodes. In a quarter of the runs, a second operator creates and drops classes.
 //! - It destroys a node, and replaces it by hand or leaves that to healing and a spare.
-//! - It takes backups. Each is loaded and checked, and the last one is restored into a new cluster, which must take writes.
+//! - It takes backups. Each is loaded and checked, and the last one is restored into a new cluster, which
+//!   must take writes.
 //!
-//! With the fault `crash`, a third of these processes get a time at which they are killed. The operator then repeats, resumes or cancels
-//! the change. With `crash` and `partition`, nodes and regions stay down or cut off for seconds. With `delay`, single messages are lost,
-//! repeated and reordered. With `bit-flip`, writes to all logs are corrupted, misdirected or lost at once (`damage`). With `disk-full`, disks
-//! also fall to their reserve. If Byzantine faults are on, a Byzantine-tolerant cluster without regions has one faulty node.
-//! If cluster-wide crashes are on, a new cluster
-//! is forced from what a loss of power would leave. The nodes compare their replicas, and a class may get large values, which it evicts.
+//! With the fault `crash`, a third of these processes get a time at which they are killed. The operator then
+//! repeats, resumes or cancels the change. With `crash` and `partition`, nodes and regions stay down or cut
+//! off for seconds. With `delay`, single messages are lost, repeated and reordered. With `bit-flip`, writes
+//! to all logs are corrupted, misdirected or lost at once (`damage`). With `disk-full`, the free space of
+//! disks also falls to their reserve. If Byzantine faults are on, a Byzantine-tolerant cluster without
+//! regions has one faulty node. If cluster-wide crashes are on, a new cluster is forced from the files that a
+//! power failure would leave. The nodes compare their replicas, and a class may get large values, which it
+//! evicts.
 //!
 //! The run adds these properties:
 //!
-//! - `a refusal changes nothing`: After a refusal or a dry run, the members and the catalog are as before. This is checked while nobody
-//!   else can change them.
-//! - `operations finish`: Within 120 s after the faults, no change is unfinished, and a destroyed node is replaced. A command that succeeds
-//!   has had its effect.
-//! - `backups are complete`: A backup has every write that was acknowledged before it began, apart from the gaps that it names.
-//! - `a forced cluster is complete`: It has every acknowledged write, and no part of a transaction.
-//! - `local writes are handed over`, and `queued writes run once`: also those of a node that was removed, or was away during a resize.
+//! - `a refusal changes nothing`: After a refusal or a dry run, the members and the catalog are as before.
+//!   This is checked while nobody else can change them.
+//! - `operations finish`: Within 120 s after the faults, no change is unfinished, and a destroyed node is
+//!   replaced. A command that succeeds has had its effect.
+//! - `backups are complete`: A backup has every write that was acknowledged before it began, apart from the
+//!   gaps that it names.
+//! - `a forced cluster is complete`: It has every acknowledged write, and no partial transaction.
+//! - `local writes are handed over`, and `queued writes run once`: This includes the writes of a node that
+//!   was removed, or was away during a resize.
 //! - `large values are whole`, and `equal replicas agree`.
-//! - `renewed keys stay`: A key of the eventual class whose renewal was acknowledged outlives its earlier deadline on every replica.
+//! - `renewed keys stay`: A key of the eventual class whose renewal was acknowledged outlives its earlier
+//!   deadline on every replica.
 //!
-//! Eventual and queued writes may be lost only with a node that was destroyed or cannot start, and with a replica that had to begin anew.
+//! Eventual and queued writes may be lost only with a node that was destroyed or cannot start, and with a
+//! replica that had to start again from an empty state.
 
 use super::counters::WRITE;
 use super::event::Event;
@@ -97,14 +107,14 @@ impl Swarm {
         swarm
     }
 
-    /// What puts stored data at risk.
+    /// Draws the faults and workloads that put stored data at risk.
     fn draw_risks(&mut self, prng: &mut Prng, pbft: &mut Pbft, options: &Options) {
         let mut when = |fault, chances: &[u64]| pick(prng, chances) * u64::from(options.faults.has(fault));
         (self.damage, self.short) =
             (when(Fault::BitFlip, &[0, 0, 10, 30]), when(Fault::DiskFull, &[0, 0, 10]));
         (self.force, self.repairs) = (when(Fault::Blackout, &[0, 10]), 0 < self.damage);
         if self.repairs {
-            // The mirror has the short bodies.
+            // Make some values long, because the log's mirror could repair any short body.
             self.ballast = self.ballast.max(600);
         }
         self.has_large_values = prng.chance(1, 4);
@@ -145,7 +155,7 @@ impl Swarm {
         };
         (swarm.flip, swarm.wear, swarm.misdirect, swarm.rollback) = (0, 0, 0, 0);
         swarm.raft.snapshot_threshold = swarm.raft.snapshot_threshold.max(10);
-        // An eventual replica logs four pieces as one entry.
+        // An eventually consistent replica logs four chunks as one entry.
         swarm.raft.chunk_bytes = swarm.raft.chunk_bytes.min(swarm.sizes.body_max / 8);
         swarm.within(options)
     }

@@ -9,7 +9,7 @@ use quorate_core::base::SortedMap;
 
 const CONNECTION_ORDER: &str = "order within a connection";
 
-/// Each pair has the first key and the second.
+/// Checks the history. Each pair has the key that is written first, and the key that is written second.
 pub(super) fn check(history: &History, pairs: &[[String; 2]]) {
     let operations = history.by_key();
     let keys: SortedMap<&str, usize> = history.keys.iter().map(|key| &**key).zip(0..).collect();

@@ -1,6 +1,9 @@
-//! What a seed stands for of a PBFT group of whole nodes: its times and tiny windows, and which of its nodes lie. A node that lies runs all
-//! that others run; between its replica and store and the rings to its peers stand the attacks ([`quorate_replica::byzantine`]). All Byzantine nodes of a group
-//! are of one mind, with the keys of each, and know, as at level 1, what correct nodes tell each other.
+//! Draws the settings of a PBFT group of whole nodes from a seed: its timeouts, its tiny windows, and its
+//! Byzantine nodes.
+//!
+//! A Byzantine node runs the same code as the others. The attacks ([`quorate_replica::byzantine`]) sit
+//! between its replica and store and the rings to its peers. All Byzantine nodes of a group collude and share
+//! their keys. As at simulator level 1, they see the messages between correct nodes.
 
 use crate::options::{Fault, Options};
 use quorate_consensus::bft::Quorum;
@@ -16,34 +19,34 @@ use std::time::Duration;
 /// The PBFT settings that a seed selects: timeouts, windows and Byzantine nodes.
 #[derive(Clone, Debug)]
 pub struct Pbft {
-    /// How many nodes may lie.
+    /// The number of Byzantine nodes that the group tolerates, f.
     pub faulty: usize,
-    /// Nodes answer clients what several stores reply.
+    /// Whether a node answers a client only with a reply on which several stores agree.
     pub verify: bool,
-    /// A primary signs what it assigns.
+    /// Whether the primary signs its pre-prepares.
     pub sign_pre_prepares: bool,
-    /// From so many members on votes go by way of the primary.
+    /// The group size from which the primary collects and forwards the votes.
     pub collect_from: usize,
-    /// What all have accepted is decided without commits.
+    /// Whether a value that all replicas have accepted is decided without the commit phase.
     pub fast_path: bool,
-    /// Signatures are checked before the replica sees them.
+    /// Whether signatures are verified before the replica sees them.
     pub verifies_ahead: bool,
-    /// After which wait a primary is suspected.
+    /// The view-change timeout.
     pub request_timeout: Duration,
-    /// Windows, and what passes at a time.
+    /// The windows and message limits.
     pub sizes: PbftSizes,
-    /// Nodes that lie.
     pub byzantine: NodeSet,
-    /// What each of them does.
+    /// The attacks that each Byzantine node runs.
     pub attacks: Vec<Attack>,
 }
 
-/// When a Byzantine node attacks (`node::byzantine::watch`): as the seed has it, and when everything else is healed.
+/// The attack numbers of a Byzantine node (`node::byzantine::watch`): during the faults, and after everything
+/// else is healed.
 const ATTACKING: u64 = 1;
 const ATTACKING_CALMLY: u64 = 2;
 
 impl Pbft {
-    /// Of a group of so many nodes, as far as the options allow.
+    /// Draws the settings for a group of `nodes` nodes, within what the options allow.
     pub(crate) fn draw(prng: &mut Prng, nodes: usize, options: &Options) -> Pbft {
         let most = Quorum::most(nodes).f();
         let mut often = |chances: &[u64]| chances[prng.below(chances.len() as u64) as usize];
@@ -58,7 +61,8 @@ impl Pbft {
             proposals_max: often(&[1, 3, 64]) as usize,
             message_bytes_max: often(&[1, 100, 256 << 10]) as usize,
             origin_batches_max: often(&[2, 40, 512]) as usize,
-            // Whoever is behind the newest snapshot but one is given a state, whoever is not is given values.
+            // A replica that is behind the second-newest snapshot gets a state transfer. Any other replica
+            // gets the missing entries.
             cache_entries_max: 10 * window as usize,
         };
         let (verify, sign_pre_prepares) = (often(&[0, 0, 1]) == 1, often(&[0, 1, 1]) == 1);
@@ -78,7 +82,7 @@ impl Pbft {
             attacks,
         };
         pbft.corrupt(prng, nodes, options);
-        // Drawn last: the seeds of earlier findings mean what they meant.
+        // These are drawn last, so that the seeds of earlier findings still reproduce them.
         pbft.verifies_ahead = prng.chance(1, 2);
         pbft.collect_from = if prng.chance(1, 2) { 1 } else { usize::MAX };
         pbft.fast_path = prng.chance(2, 3);
@@ -91,7 +95,7 @@ impl Pbft {
         pbft
     }
 
-    /// Draws who lies, and how.
+    /// Draws the Byzantine nodes and their attacks.
     pub(super) fn corrupt(&mut self, prng: &mut Prng, nodes: usize, options: &Options) {
         let is_drawn = prng.chance(2, 3) && options.faults.has(Fault::Byzantine);
         if !is_drawn || self.faulty == 0 {
@@ -102,16 +106,15 @@ impl Pbft {
             self.byzantine.insert(NodeId(1 + prng.below(nodes as u64) as u8));
         }
         let all: Vec<Attack> = quorate_consensus::attacks::attacks_on(options.protocol.kind())
-            .filter(|attack| !attack.is_of_a_store())
+            .filter(|attack| !attack.falsifies_replies())
             .collect();
         let count = 1 + prng.below(3);
         self.attacks = (0..count).map(|_| all[prng.below(all.len() as u64) as usize]).collect();
-        // Who says nothing tells no other lie.
         self.attacks.arrange();
         self.attacks.dedup();
     }
 
-    /// Writes what is drawn into a configuration.
+    /// Writes these settings into a configuration.
     pub(crate) fn configure(&self, group: &mut Group) {
         *group = Group {
             protocol: ProtocolKind::Pbft,
@@ -121,16 +124,17 @@ impl Pbft {
             collect_from: self.collect_from,
             fast_path: self.fast_path,
             request_timeout: self.request_timeout,
-            // Wall clocks are set while nodes run: who relies on them is tested elsewhere.
+            // Disable the skew check, because wall clocks jump while nodes run. The code that relies on them
+            // is tested elsewhere.
             clock_skew_max: Duration::from_millis(1 << 40),
             ..*group
         };
     }
-    /// Sizes of quorums in a group of so many.
+    /// The quorum sizes of a group of `nodes` nodes.
     pub(crate) fn quorum(&self, nodes: usize) -> Quorum {
         Quorum::new(nodes, self.faulty).expect("drawn so")
     }
-    /// Bytes of the longest new-view.
+    /// The size of the longest new-view message.
     pub(crate) fn new_view_bytes(&self, nodes: usize) -> usize {
         let PbftSizes { window, checkpoint_every, .. } = self.sizes;
         let options = quorate_consensus::pbft::Options { window, checkpoint_every, ..Default::default() };
@@ -138,7 +142,7 @@ impl Pbft {
     }
 }
 
-/// Those that lie in a group: loud, and calm.
+/// Returns two coalitions of the group's Byzantine nodes: one for the faults, and a calm one for healing.
 pub fn coalitions(
     pbft: &Pbft,
     config: &Resolved,
@@ -157,11 +161,12 @@ pub fn coalitions(
     vec![coalition(), calm]
 }
 
-/// A turn in which a node lies with all its might.
+/// The attack number with which a Byzantine node runs all its attacks.
 pub fn loud() -> SharedCounter {
     SharedCounter::new(ATTACKING)
 }
-/// From now on it lies, and makes nobody work without end.
+/// Switches a Byzantine node to the calm coalition, which still sends false messages but causes no endless
+/// work.
 pub fn calm(turn: &SharedCounter) {
     turn.set(ATTACKING_CALMLY);
 }

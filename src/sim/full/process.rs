@@ -16,12 +16,14 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::Wake;
 use std::time::Duration;
 
-/// Rounds over the ready tasks, after which the rest of the world gets a turn.
+/// The most rounds over the ready tasks, after which the rest of the simulation gets a turn.
 const ROUNDS_MAX: usize = 256;
-/// One file operation in so many takes time, about one per snapshot. If all did, they would use up a run's events.
+/// One in this many file operations takes time, which is about one per snapshot. If all did, they would use
+/// up a run's events.
 const SLOW_ONE_IN: u64 = 8;
 
-/// Tasks with their clocks, entropy and open files. Dropping it is a kill: the tasks end without any further effect.
+/// Tasks with their clocks, entropy and open files. Dropping it kills the process: the tasks end without any
+/// further effect.
 pub(super) struct Process {
     executor: Rc<Executor>,
     host: Rc<Host>,
@@ -115,7 +117,7 @@ impl Process {
         self.woken.0.load(Relaxed)
     }
 
-    /// When it wants to run, on its own clock.
+    /// When the process needs to run next, on its own clock.
     pub fn deadline(&self) -> Option<Instant> {
         let due = match self.is_woken() {
             true => self.host.clocks.get().0,

@@ -1,4 +1,4 @@
-//! Clients that give writes to the queue of a node, and the check that no operation discards a write that only one node has.
+//! A workload of queued writes, and the check that no operation discards a write that only one node has.
 
 use super::inspect::{Waiter, encode, id};
 use super::members::member_id;
@@ -28,7 +28,8 @@ struct Queued {
 pub(super) struct QueuedWrites {
     by_key: SortedMap<String, Vec<Queued>>,
     count: usize,
-    /// Only a scenario knows that the class will not be Byzantine-tolerant when a write spans its partitions.
+    /// Whether a write may have two keys. Only a directed scenario can know that the class will not be
+    /// Byzantine-tolerant when such a write spans its partitions.
     pub allows_pairs: bool,
 }
 
@@ -57,7 +58,7 @@ impl World {
         self.turn(node);
     }
 
-    /// Whether a node may have writes that no member has, and is to pass them on.
+    /// Whether a node may have writes that no member has, and must still hand them over.
     pub(super) fn is_handing_over(&self, node: usize) -> bool {
         let Some(instance) = &self.nodes[node].instance else { return !self.is_out(id(node)) };
         let has_left = has_left(member_id(id(node)), self.members.newest());
@@ -67,7 +68,7 @@ impl World {
         (0 < queued || is_waiting) && !self.is_byzantine(node)
     }
 
-    /// Call it after the faults.
+    /// Waits until every node has handed over its writes. Call it after the faults.
     pub(super) fn await_handovers(&mut self, seconds_max: u64) {
         for waited in 0.. {
             let Some(node) = (0..self.nodes.len()).find(|node| self.is_handing_over(*node)) else { break };

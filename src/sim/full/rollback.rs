@@ -14,7 +14,7 @@ use quorate_core::base::incarnation;
 const NO_VOTE: &str = "rolled-back nodes take no part";
 /// Only a node that has lost durable state stops for that reason.
 const SOUND_RUN: &str = "sound nodes keep running";
-/// Batches that may be on the disk before the log has heard that they are.
+/// The most batches that may be on disk before the log knows that they are durable.
 const IN_FLIGHT_MAX: u64 = 4;
 
 /// A copy of a running node's disks.
@@ -42,7 +42,7 @@ impl World {
         self.say_of(node, format_args!("its disks are copied"));
     }
 
-    /// Puts the copy back once the other nodes can tell.
+    /// Restores the copy, once the other nodes can detect the rollback.
     pub(super) fn restore_backup(&mut self) {
         let Some(backup) = &self.backup else { return };
         let (node, id) = (backup.node, self.nodes[backup.node].id());
@@ -64,7 +64,7 @@ impl World {
         self.say_of(node, format_args!("its disks go back to the copy"));
     }
 
-    /// After a turn of `node`.
+    /// Checks after a turn of `node` that it has no link to a correct node if it was rolled back.
     pub(super) fn check_rolled_back(&self, node: usize) {
         let Some(instance) = self.nodes[node].instance.as_ref().filter(|_| self.outside[node].is_rolled_back)
         else {
@@ -84,7 +84,8 @@ impl World {
         );
     }
 
-    /// The node has stopped with `why`. A refusal after a rollback keeps it down, as its file does on a real disk.
+    /// Handles a node that has stopped with the error `why`. A refusal after a rollback keeps it down, as the
+    /// file `rolled-back` does on a real disk.
     pub(super) fn keep_down_if_rolled_back(&mut self, node: usize, why: String) {
         if !incarnation::is_refusal(&why) {
             return;

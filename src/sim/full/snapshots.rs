@@ -1,4 +1,5 @@
-//! Runs the real snapshot manager on a simulated disk, and shows the checkers what it stores.
+//! Runs the real snapshot manager on a simulated disk, and passes the snapshots that it stores to the
+//! checkers.
 
 use super::disk::Disk;
 use super::process::Process;
@@ -41,19 +42,19 @@ use std::sync::Arc;
 #[cfg(test)]
 use std::time::Duration;
 
-/// A snapshot that has its name can be read, with all its bases.
+/// A snapshot that has its final file name can be read, with all the snapshots that it builds on.
 const READABLE: &str = "named snapshots are readable";
-/// The events that are shown when a cluster is stuck.
+/// The number of recent events that are shown when a cluster is stuck.
 const RECENT_MAX: usize = 6;
 
 /// What the snapshot managers of a node have done.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Counts {
-    /// Own snapshots made durable.
+    /// The node's own snapshots that were made durable.
     pub made: u64,
-    /// A leader's snapshots made durable and brought to the store.
+    /// Snapshots from a leader that were made durable and loaded into the store.
     pub installed: u64,
-    /// Snapshots that came to nothing: no space, an error, damage.
+    /// Snapshots that failed for lack of space, an I/O error or damage.
     pub failed: u64,
 }
 
@@ -70,15 +71,15 @@ pub struct SimAdminThread {
     pub(super) process: Process,
     pub(super) events: EventSink,
     next_event: Box<dyn Fn() -> Option<TimedEvent>>,
-    /// The events since the world looked last.
+    /// The events since the simulation last took them.
     pub(super) logged: Vec<Event>,
     recent: VecDeque<Event>,
-    /// Of a manager without a node, whose data plane rings no bell.
+    /// Wakes a manager that runs without a node, and so has no data plane to wake it.
     #[cfg(test)]
     bell: ManagerBell,
-    /// Snapshots that have got their name since the world looked last.
+    /// The snapshots that have got their final name since the simulation last took them.
     pub published: Vec<(SnapshotId, Vec<u8>)>,
-    /// Of whom proof has come since then.
+    /// The nodes that were proven faulty since then.
     pub proven: Vec<NodeId>,
     /// Counts of the work done so far.
     pub counts: Counts,
@@ -108,7 +109,7 @@ impl SimAdminThread {
         };
         let (bell, events) = (thread.bell.clone(), thread.events.clone());
         thread.process.spawn(async move {
-            // The manager reports a failure when it uses them.
+            // Ignore an error here. The manager reports it when it uses the directories.
             let _ = [&settings.directory, &settings.evidence].map(|path| fs::create_directory(path));
             let status = Arc::new(Status::new(0, Duration::MAX, Facts::default()));
             SnapshotManager::new(settings, ports, bell, newest, check_of(options), status, events)
@@ -136,11 +137,11 @@ impl SimAdminThread {
         }
     }
 
-    /// When it has something to do although nothing has come.
+    /// The time at which the next turn is due, even without any input.
     pub fn deadline(&self) -> Option<Instant> {
         self.process.deadline()
     }
-    /// How it stands, for people.
+    /// Describes the thread's state, for failure messages.
     pub fn standing(&self) -> String {
         format!("{:?}, newest events {:?}", self.counts, self.recent)
     }
@@ -191,7 +192,8 @@ pub(super) fn is_snapshot(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "qs")
 }
 
-/// `None` if the disk may have damaged it. Only a compressed file is verified as it is read.
+/// Reads a snapshot. `None` if the disk may have damaged it, because only a compressed file is verified as it
+/// is read.
 fn read_back(path: &Path, has_lost: bool) -> Option<(SnapshotId, Vec<u8>)> {
     let read = Reader::open(path).and_then(|mut reader| Ok((reader.read_at(0, usize::MAX)?, reader)));
     hold!(READABLE, read.is_ok() || has_lost, "{}: {:?}", path.display(), read.as_ref().err());
@@ -199,8 +201,8 @@ fn read_back(path: &Path, has_lost: bool) -> Option<(SnapshotId, Vec<u8>)> {
     (reader.is_compressed() || !has_lost).then(|| (reader.id(), bytes))
 }
 
-/// The number of snapshots of each group in `place`. Bases of the newest two do not count, and neither does a file that a fault of the
-/// disk may have left until the next snapshot or start.
+/// The number of snapshots of each group in `place`. The bases of the newest two do not count. Neither does a
+/// file that a disk fault may have left behind until the next snapshot or start.
 pub(super) fn snapshots_on(disk: &Disk, place: &Path) -> BTreeMap<GroupId, usize> {
     let count = |(group, found): (GroupId, Vec<Found>)| {
         let (newest, older) = found.split_at(found.len().min(2));

@@ -1,8 +1,9 @@
-//! The connections of the simulated world: byte streams as TCP gives them, between nodes and between clients and nodes.
+//! The simulated TCP connections, between nodes and between clients and nodes.
 //!
-//! A stream keeps its order and loses nothing, or ends: segments may be of any size and take any time, a window bounds what is on its
-//! way, an end may be orderly (everything arrives first) or a reset, and a partition holds everything back until it heals or the
-//! sender's kernel gives up; the other side then knows nothing (half-open).
+//! A stream keeps its order and loses nothing, or it ends. Segments may have any size and take any time, and
+//! a window bounds the bytes in flight. A stream ends either gracefully, after all data has arrived, or with
+//! a reset. A network split holds all segments back until it heals or the sender's kernel gives up. The other
+//! side is not notified of that, so the connection is half-open.
 
 use super::driver::Connection;
 use bytes::Bytes;
@@ -10,10 +11,10 @@ use quorate_core::base::SortedMap;
 use quorate_runtime::io::Fd;
 use std::collections::VecDeque;
 
-/// Who is at one side of a connection.
+/// The endpoint at one side of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Party {
-    /// A node in one of its lives.
+    /// One incarnation of a node.
     Node {
         /// The node's index.
         index: usize,
@@ -38,28 +39,28 @@ pub enum Segment {
 /// One direction of a connection.
 #[derive(Debug, Default)]
 pub struct Pipe {
-    /// On their way, oldest first; each has an arrival planned.
+    /// The segments in flight, oldest first. Each has a scheduled arrival.
     pub flight: VecDeque<Segment>,
-    /// When the newest of them arrives: streams keep their order.
+    /// When the newest segment arrives. No later one may arrive before it.
     pub last_arrival: u64,
     /// Bytes sent and not yet taken by the receiver.
     pub outstanding: usize,
-    /// Whose socket has more to send than the window allows.
+    /// The sending socket, if it has more to send than the window allows.
     pub waiting: Option<Fd>,
-    /// The sender says nothing more.
+    /// Whether the sender has closed this direction.
     pub closed: bool,
-    /// Arrivals that found the network broken, in a row.
+    /// The number of consecutive delivery attempts that found the link cut.
     pub tries: u32,
-    /// Somebody has changed what it carries.
+    /// Whether an attacker has modified its bytes.
     pub tampered: bool,
 }
 
-/// A connection. Side 0 has dialled.
+/// A connection. Side 0 has opened it.
 #[derive(Debug)]
 pub struct Stream {
-    /// Who is at which side.
+    /// The endpoint at each side.
     pub parties: [Party; 2],
-    /// What each side sends.
+    /// The direction in which each side sends.
     pub pipes: [Pipe; 2],
 }
 
@@ -71,22 +72,20 @@ pub struct Streams {
 }
 
 impl Streams {
-    /// Makes one; gives back both of its sides.
+    /// Creates a connection, and returns both of its sides.
     pub fn connect(&mut self, dialler: Party, acceptor: Party) -> [Connection; 2] {
         self.last += 1;
         let id = self.last;
         self.streams.insert(id, Stream { parties: [dialler, acceptor], pipes: Default::default() });
         [0, 1].map(|side| Connection { id, side })
     }
-    /// A connection that is not over.
+    /// Returns a connection that has not ended.
     pub fn get(&mut self, id: u64) -> Option<&mut Stream> {
         self.streams.get_mut(&id)
     }
-    /// Number of connections.
     pub fn len(&self) -> usize {
         self.streams.len()
     }
-    /// Whether there is none.
     pub fn is_empty(&self) -> bool {
         self.streams.is_empty()
     }
@@ -94,15 +93,15 @@ impl Streams {
     pub fn nth(&self, at: usize) -> Option<u64> {
         self.streams.keys().nth(at).copied()
     }
-    /// Those of which this holds, by their ids.
-    pub fn where_so<'a>(&'a self, holds: impl Fn(&Stream) -> bool + 'a) -> impl Iterator<Item = u64> + 'a {
+    /// The ids of the connections that satisfy `holds`.
+    pub fn ids_where<'a>(&'a self, holds: impl Fn(&Stream) -> bool + 'a) -> impl Iterator<Item = u64> + 'a {
         self.streams.iter().filter(move |(_, stream)| holds(stream)).map(|(id, _)| *id)
     }
     /// Iterates over all connections, in order of ids.
     pub fn all(&self) -> impl Iterator<Item = &Stream> {
         self.streams.values()
     }
-    /// Forgets connections over which nothing travels and nobody speaks.
+    /// Removes a connection if both directions are closed and nothing is in flight.
     pub fn forget_if_over(&mut self, id: u64) {
         let Some(stream) = self.streams.get(&id) else { return };
         if stream.pipes.iter().all(|pipe| pipe.closed && pipe.flight.is_empty()) {

@@ -1,4 +1,5 @@
-//! Which faults and limits a seed stands for, as at level 1: drawn, not fixed, and tiny limits often.
+//! Draws the fault rates and limits of a whole-node run from its seed. As at simulator level 1, they vary
+//! between runs, and the limits are often tiny.
 
 use super::driver::SimDriverOptions;
 use super::inspect::id;
@@ -16,66 +17,67 @@ use quorate_runtime::config::{Cluster, Resolved};
 use quorate_runtime::log::record::batch_bytes;
 use std::time::Duration;
 
-/// The mixture of a seed. Chances are per 100,000 events unless said otherwise; times are in microseconds.
+/// The fault rates and limits of one run. A field that names a fault holds its chance, per 100,000 events
+/// unless stated otherwise. Times are in microseconds.
 #[derive(Clone, Debug)]
 pub struct Swarm {
-    /// Nodes, with the ids from 1 on.
+    /// The number of nodes. Their ids begin at 1.
     pub nodes: usize,
     /// The number of client connections.
     pub clients: usize,
-    /// Commands that a client sends at once, at most.
+    /// The most commands that a client sends at once.
     pub pipeline: u64,
-    /// How long a client thinks.
+    /// The longest pause of a client between requests.
     pub think_us: u64,
     /// How long a client waits for an answer.
     pub client_timeout_us: u64,
     /// Keys that clients use at a time.
     pub keys: u64,
-    /// Of 10 commands, so many are reads.
+    /// The chance that a command is a read, per 10.
     pub reads_of_ten: u64,
-    /// Bytes by which some values are longer than need be: so that log batches have many sectors, and tear in more ways.
+    /// The bytes of padding in some values, so that log batches have many sectors and can tear in more ways.
     pub ballast: u64,
     /// Internal sizes that operators cannot configure.
     pub sizes: Sizes,
     /// The faults and limits of the simulated drivers.
     pub driver_options: SimDriverOptions,
-    /// What a job of the keeper takes.
+    /// The mean duration of a slow file operation of the admin thread.
     pub file_delay: Duration,
-    /// Chance of an agent to be left out of a pass, per 1,000: its core is busy.
+    /// The chance that an agent is skipped in a pass, as if its thread were busy, per 1,000.
     pub skip_per_mille: u64,
 
     /// A segment of a stream takes up to this long.
     pub delay_us: u64,
-    /// Most bytes of a segment.
+    /// The most bytes of a segment.
     pub segment_bytes: usize,
-    /// Most bytes on their way in one direction of a connection.
+    /// The most bytes in flight in one direction of a connection.
     pub window_bytes: usize,
-    /// Chance of a segment to be late by far, per 1,000.
+    /// The chance that a segment is delayed for a long time, per 1,000.
     pub late_per_mille: u64,
     /// A write takes up to this long.
     pub write_us: u64,
     /// A read takes up to this long.
     pub read_us: u64,
-    /// Clocks run between this much slower and faster, per 1,000.
+    /// The most by which a clock runs slow or fast, per 1,000.
     pub drift_per_mille: u64,
 
     /// The chance that a node crashes.
     pub crash: u64,
-    /// Of 10 crashes, so many lose power.
+    /// The chance that a crash is a power failure, per 10.
     pub power_of_ten: u64,
-    /// Of 10 starts, so many are cut short.
+    /// The chance that a node crashes during its startup, per 10.
     pub cut_of_ten: u64,
     /// All nodes crash at once.
     pub blackout: u64,
-    /// Nodes stand still.
+    /// A node is paused.
     pub pause: u64,
-    /// The network breaks, or heals.
+    /// The network splits or heals.
     pub split: u64,
     /// A connection is reset.
     pub reset: u64,
-    /// A node is shut down in order.
+    /// A node shuts down gracefully.
     pub drain: u64,
-    /// Wall clocks are set.
+    /// A wall clock jumps.
     pub step: u64,
     /// A write fails once.
     pub error: u64,
@@ -87,15 +89,15 @@ pub struct Swarm {
     pub flip: u64,
     /// Sectors become unreadable.
     pub wear: u64,
-    /// A write lands in another place.
+    /// A write lands elsewhere in its file.
     pub misdirect: u64,
-    /// What travels between nodes is changed on the way.
+    /// Traffic between nodes is modified in transit.
     pub tamper: u64,
-    /// A frame comes again.
+    /// A frame is replayed.
     pub replay: u64,
     /// A node's disks are copied, and later go back to the copy.
     pub rollback: u64,
-    /// Devices of this many nodes acknowledge syncs and do not do them.
+    /// The number of nodes whose disks acknowledge syncs without doing them.
     pub volatile_disks: usize,
     /// The protocol of group 1.
     pub(super) protocol: ProtocolName,
@@ -115,13 +117,15 @@ pub struct Swarm {
     pub(super) short: u64,
     /// Whether a class gets large values, and evicts them.
     pub(super) has_large_values: bool,
-    /// The nodes run its agent. In any other run, the timer of that would only use up events.
+    /// Whether the nodes run the agent of the continuous backup. In any other run, its timer would only use
+    /// up events.
     pub(super) has_continuous_backup: bool,
     /// A new cluster is forced from copies of all data directories.
     pub(super) force: u64,
-    /// Which messages bypass the connections; `None` if the world does not look into the nodes.
+    /// Which messages bypass the connections. `None` if the simulation does not intercept the replicas'
+    /// messages.
     pub(super) carried: Option<Carried>,
-    /// The chance of such a message to be lost, late or repeated, per 1,000.
+    /// The chance that such a message is lost, delayed or repeated, per 1,000.
     pub(super) unreliable_per_mille: u64,
     /// A node or a region goes down or is cut off for seconds.
     pub(super) outage: u64,
@@ -139,7 +143,7 @@ pub struct Swarm {
     pub(super) segment: u64,
 }
 
-/// What is drawn of the configuration.
+/// The Raft settings that the seed selects.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Raft {
     entries_per_append: usize,
@@ -180,7 +184,7 @@ const CALM_SIZES: Sizes = Sizes {
 };
 
 impl Swarm {
-    /// What a seed stands for, as far as the options allow.
+    /// Draws the mixture of a seed, within what the options allow.
     pub fn of(seed: u64, options: &Options) -> Swarm {
         if options.has_operations() {
             return Swarm::of_operations(seed, options);
@@ -194,7 +198,7 @@ impl Swarm {
             swarm.add_groups(&mut Prng::from_seed(seed.rotate_left(29) ^ 2), options);
         }
         let mut swarm = swarm.within(options);
-        // By high bits, so that the small seeds which tests name keep their runs.
+        // Decide by the seed's high bits, so that the small seeds which tests name keep their runs.
         if (seed >> 32) % 4 == 1 {
             swarm.configure = |config| config.placement.cores = Cores::Number(9);
         }
@@ -212,12 +216,12 @@ impl Swarm {
             swarm.think_us = swarm.think_us.max(10_000 * swarm.clients as u64);
             swarm.nodes = NODES_MAX.min(swarm.nodes + spares);
         }
-        // The others refuse to start, as an embedded engine does.
+        // Without repairs, a damaged node refuses to start, as an embedded engine does.
         swarm.repairs = 0 < swarm.flip + swarm.wear + swarm.misdirect && !seed.is_multiple_of(4);
         // Other damage, or a change of members, could take the last copy.
         if 0 < swarm.flip && seed % 2 == 1 && swarm.members.is_none() && 1 < swarm.nodes {
             (swarm.damage, swarm.flip, swarm.wear, swarm.misdirect, swarm.rollback) = (40, 0, 0, 0, 0);
-            // The mirror has the short bodies.
+            // Make some values long, because the log's mirror could repair any short body.
             swarm.ballast = swarm.ballast.max(600);
         }
         swarm
@@ -253,7 +257,7 @@ impl Swarm {
         self.groups.as_mut().expect("it has classes").pbft = Some(pbft);
     }
 
-    /// Draws what a PBFT group has and one of Raft has not.
+    /// Draws the settings that only a PBFT group has.
     fn become_pbft(&mut self, prng: &mut Prng, options: &Options) {
         let nodes = [1, 3, 4, 4, 4, 4, 4, 5, 6, 7][prng.below(10) as usize];
         self.nodes = options.nodes.unwrap_or(nodes);
@@ -265,11 +269,13 @@ impl Swarm {
     /// Raises the limits that are too small for PBFT.
     pub(super) fn fit(&mut self, pbft: &Pbft) {
         self.sizes.pbft = Some(pbft.sizes);
-        // Frames are long: in segments of a few bytes most of what happens would be their arriving.
+        // PBFT's frames are long. With segments of a few bytes, most events would be their arrivals.
         self.segment_bytes = self.segment_bytes.max(100);
-        // What a replica says at once fits, as it does in a real node: else the same messages are dropped each time.
+        // All messages of one turn must fit into a ring, as they do in a real node. Otherwise the same
+        // messages are dropped each time.
         self.sizes.ring_values = self.sizes.ring_values.max(32 * self.nodes);
-        // The log takes whatever the core stores: two of the longest records a segment, so that segments change.
+        // The log must accept every record of the core. A log segment is sized for two of the longest
+        // records, so that segments still change.
         self.sizes.new_view_bytes_max = pbft.new_view_bytes(self.nodes);
         if self.protocol.capabilities().is_asynchronous() {
             // The same limit holds for a proposal, which wraps whole batches.
@@ -279,7 +285,7 @@ impl Swarm {
         self.segment = self.segment.max(2 * batch_bytes(longest).next_multiple_of(4096) as u64);
     }
 
-    /// The mixture of a seed, of a Raft group.
+    /// Draws the mixture for a Raft group.
     pub fn draw(prng: &mut Prng) -> Swarm {
         let nodes = [1, 2, 3, 3, 3, 3, 4, 5, 5][prng.below(9) as usize];
         let mut often = |chances: &[u64]| chances[prng.below(chances.len() as u64) as usize];
@@ -315,7 +321,7 @@ impl Swarm {
         swarm.read_us = often(&[100, 2_000]);
         swarm.file_delay = Duration::from_micros(often(&[500, 20_000, 200_000]));
         swarm.draw_limits(prng);
-        // Drawn last: the seeds of earlier findings mean what they meant.
+        // These are drawn last, so that the seeds of earlier findings still reproduce them.
         let mut often = |chances: &[u64]| chances[prng.below(chances.len() as u64) as usize];
         swarm.misdirect = often(&[0, 0, 0, 0, 20]);
         swarm.tamper = often(&[0, 0, 0, 60]);
@@ -326,24 +332,24 @@ impl Swarm {
         swarm
     }
 
-    /// Nodes that lie.
+    /// The Byzantine nodes.
     pub(crate) fn byzantine(&self) -> NodeSet {
         let of_region = (0..self.nodes).filter(|node| Some(self.region_of(*node)) == self.byzantine_region);
         self.pbft.as_ref().map_or_else(|| of_region.map(id).collect(), |pbft| pbft.byzantine)
     }
-    /// Without regions, each node counts as one.
+    /// The region of a node. Without regions, each node counts as its own region.
     pub(super) fn region_of(&self, node: usize) -> usize {
         node.checked_rem(self.regions).unwrap_or(node)
     }
     pub(super) fn region_name(&self, node: usize) -> Option<String> {
         (0 < self.regions).then(|| format!("r{}", self.region_of(node)))
     }
-    /// How long a carried message takes from one node to another, in nanoseconds.
+    /// How long a message that bypasses the connections takes from one node to another, in nanoseconds.
     pub(super) fn distance(&self, from: usize, to: usize) -> u64 {
         let [from, to] = [from, to].map(|node| self.region_of(node) as u64);
         500 * self.delay_us + if from == to { 0 } else { 1000 * self.wan_us * (3 + from + to) }
     }
-    /// How many nodes make progress.
+    /// The number of nodes that is needed for progress.
     pub(crate) fn quorum(&self) -> usize {
         match &self.pbft {
             None => self.nodes / 2 + 1,
@@ -352,7 +358,8 @@ impl Swarm {
             Some(pbft) => pbft.quorum(self.nodes).exact(),
         }
     }
-    /// Nodes whose disks may rot. With those that lie they are so few that a quorum without damage is left.
+    /// The nodes whose disks may be damaged at rest. Together with the Byzantine nodes, they are few enough
+    /// to leave an undamaged quorum.
     pub(crate) fn rotting(&self) -> Vec<usize> {
         let few = match &self.pbft {
             None => (self.initial() - 1) / 2,
@@ -362,7 +369,7 @@ impl Swarm {
         (0..self.nodes).filter(is_correct).take(few).collect()
     }
 
-    /// What the options do not allow does not happen.
+    /// Disables the faults that the options do not allow.
     #[must_use]
     pub(super) fn within(mut self, options: &Options) -> Swarm {
         self.nodes = options.nodes.unwrap_or(self.nodes);
@@ -424,7 +431,8 @@ impl Swarm {
             snapshot_threshold: often(&[3, 10, 40, 200, 10_000]),
             snapshot_bytes: often(&[500, 8 << 10, 1 << 20]),
             snapshot_keep: often(&[1, 5, 50]),
-            // Smaller ones than a quarter of what a node allows would let the log outrun every snapshot.
+            // Chunks smaller than a quarter of what a node allows would let the log outrun every snapshot
+            // transfer.
             chunk_bytes: often(&[1024, 4096, 16 << 10]) as usize,
             encrypt: often(&[0, 0, 1]) == 1,
         };

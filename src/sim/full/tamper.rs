@@ -1,6 +1,7 @@
-//! Someone on the way between two nodes changes what travels there, as no checksum of TCP would notice: bits flip, bytes are lost or come
-//! twice, a whole frame comes again, of this connection or of an earlier one (Aublin et al., "RBFT", 2013; RFC 4303, 3.4.3). Whatever it
-//! is, nothing of it may be believed, and the connection must end.
+//! Simulates an attacker between two nodes, whose changes TCP's checksum would not notice. It flips bits,
+//! drops or repeats bytes, and replays whole frames of the same or an earlier connection (Aublin et al.,
+//! "RBFT", 2013; RFC 4303, 3.4.3). The receiver must accept none of the changed data, and must close the
+//! connection.
 
 use super::driver::Connection;
 use super::sockets::{Party, Pipe, Segment};
@@ -10,17 +11,18 @@ use quorate_core::base::Prng;
 use quorate_core::wire::frame::{HEADER_BYTES, Header, MAGIC};
 use std::collections::VecDeque;
 
-/// A whole frame among what is on its way.
+/// A complete frame among the bytes in flight.
 struct Frame {
     bytes: Bytes,
     /// The segment in which it ends.
     segment: usize,
-    /// How many bytes of that segment are its own, or lie before it.
+    /// The offset in that segment at which the frame ends.
     end: usize,
 }
 
 impl World {
-    /// Perhaps what travels between two nodes is changed: in a way that needs no understanding of it.
+    /// Flips a bit, drops a byte or repeats a segment on a random link between nodes, if it has bytes in
+    /// flight.
     pub(super) fn tamper(&mut self) {
         let Some(link) = self.any_link() else { return };
         let (kind, mut prng) = (self.prng.below(3), Prng::from_seed(self.prng.next_u64()));
@@ -45,7 +47,8 @@ impl World {
         self.say_of_network(format_args!("someone changes what {link:?} says"));
     }
 
-    /// Perhaps a frame comes again: just behind itself, or one of an earlier connection.
+    /// Replays a frame on a random link, if it has one in flight: inserts a copy of that frame, or an earlier
+    /// recorded frame, right after it.
     pub(super) fn replay(&mut self) {
         let Some(link) = self.any_link() else { return };
         let wants_old = self.prng.chance(1, 3);
@@ -64,7 +67,7 @@ impl World {
         self.say_of_network(format_args!("someone repeats a frame of {} bytes to {link:?}", again.len()));
     }
 
-    /// Connections between nodes that go on although somebody has changed what they carry.
+    /// The number of connections between nodes that are still open although their bytes were modified.
     pub(super) fn tampered_links(&self) -> usize {
         let is_alive = |party: &Party| matches!(party, Party::Node { index, run_id } if self.is_running_as(*index, *run_id));
         let goes_on = |stream: &&super::sockets::Stream| {
@@ -79,7 +82,7 @@ impl World {
         let between_nodes = |stream: &super::sockets::Stream| {
             stream.parties.iter().all(|party| matches!(party, Party::Node { .. }))
         };
-        let links: Vec<u64> = self.streams.where_so(between_nodes).collect();
+        let links: Vec<u64> = self.streams.ids_where(between_nodes).collect();
         let id = *links.get(self.prng.below(links.len().max(1) as u64) as usize)?;
         Some(Connection { id, side: self.prng.below(2) as usize })
     }
@@ -88,7 +91,7 @@ impl World {
     }
 }
 
-/// Puts changed bytes in a segment's place.
+/// Replaces the bytes of a segment.
 fn put(pipe: &mut Pipe, at: usize, bytes: Vec<u8>) {
     let Segment::Data(before) = &pipe.flight[at] else { unreachable!("bytes take the place of bytes") };
     pipe.outstanding = pipe.outstanding + bytes.len() - before.len();
@@ -96,7 +99,7 @@ fn put(pipe: &mut Pipe, at: usize, bytes: Vec<u8>) {
     pipe.tampered = true;
 }
 
-/// The first whole frame in the bytes that are on their way. Its header is in the clear on every link.
+/// The first complete frame in the bytes in flight. Its header is unencrypted on every link.
 fn whole_frame(flight: &VecDeque<Segment>) -> Option<Frame> {
     let mut ends = Vec::new();
     let mut bytes: Vec<u8> = Vec::new();

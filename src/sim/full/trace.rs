@@ -1,5 +1,6 @@
-//! A run of whole nodes as text: one compact line an input and an effect. What nodes tell each other is read off the connections, in the
-//! words of scenario files ([`crate::render`]); of an encrypted one only the lengths can be told.
+//! Traces a whole-node run as text, with one compact line for each input and effect. Messages between nodes
+//! are decoded from the connections, and formatted as in scenario files ([`crate::render`]). For an encrypted
+//! connection, only the lengths of frames are shown.
 
 use super::driver::Connection;
 use super::sockets::{Party, Segment, Stream};
@@ -10,28 +11,31 @@ use quorate_core::wire::frame::{HEADER_BYTES, Header, MAGIC};
 use quorate_core::wire::peek::peek;
 use std::fmt::Arguments;
 
-/// Longest text of a command or reply.
+/// The longest text that is shown of a command or reply.
 const TEXT_MAX: usize = 120;
 
 /// The destination of trace lines.
 pub struct Trace {
     line: Box<dyn FnMut(&str)>,
-    /// What has been said and heard over each connection, up to the first frame that is not whole; by side, and whether heard.
+    /// The bytes of each connection that are not a complete frame yet, by connection, side, and whether they
+    /// were received.
     streams: SortedMap<(u64, usize, bool), Vec<u8>>,
-    /// How each node stood: term, whether it leads, commit, applied.
-    stood: Vec<(u64, bool, u64, u64)>,
+    /// The last traced state of each node: its term, whether it leads, its commit index and its applied
+    /// index.
+    last_traced: Vec<(u64, bool, u64, u64)>,
 }
 
 impl Trace {
     /// Calls `line` with each line.
     pub fn new(line: impl FnMut(&str) + 'static) -> Trace {
-        Trace { line: Box::new(line), streams: SortedMap::new(), stood: Vec::new() }
+        Trace { line: Box::new(line), streams: SortedMap::new(), last_traced: Vec::new() }
     }
     fn say(&mut self, now: u64, who: &str, what: Arguments<'_>) {
         let (millis, micros) = (now / 1_000_000, now / 1000 % 1000);
         (self.line)(&format!("{millis:>7}.{micros:03} {who} {what}"));
     }
-    /// Whole frames that end with these bytes, and whatever is none.
+    /// Appends `bytes` to a stream. Returns the lines for the frames that they complete, and for any bytes
+    /// that are no frame.
     fn frames(&mut self, key: (u64, usize, bool), bytes: &[u8]) -> Vec<String> {
         let buffer = self.streams.entry(key).or_default();
         buffer.extend_from_slice(bytes);
@@ -65,20 +69,20 @@ impl Trace {
 }
 
 impl World {
-    /// Something happens to a node.
+    /// Traces an event of a node.
     pub(super) fn say_of(&mut self, node: usize, what: Arguments<'_>) {
         if let Some(trace) = &mut self.trace {
             trace.say(self.now, &(node + 1).to_string(), what);
         }
     }
-    /// Something happens between nodes.
+    /// Traces an event of the network.
     pub(super) fn say_of_network(&mut self, what: Arguments<'_>) {
         if let Some(trace) = &mut self.trace {
             trace.say(self.now, "-", what);
         }
     }
 
-    /// A node says these bytes, or hears them.
+    /// Traces bytes that a node sends, or with `is_heard` receives.
     pub(super) fn say_bytes(&mut self, at: Connection, is_heard: bool, bytes: &[u8]) {
         let Some(trace) = &mut self.trace else { return };
         let Some(Stream { parties, .. }) = self.streams.get(at.id) else { return };
@@ -97,7 +101,7 @@ impl World {
             }
         }
     }
-    /// An end of a connection reaches a node.
+    /// Traces that a node sees a connection close or reset.
     pub(super) fn say_end(&mut self, at: Connection, segment: &Segment) {
         let what = match segment {
             Segment::Data(_) => return,
@@ -111,19 +115,19 @@ impl World {
         }
     }
 
-    /// What has become of a node since it was looked at last.
+    /// Traces the changes of a node's state since the last call.
     pub(super) fn say_standing(&mut self, node: usize) {
         let Some(trace) = &mut self.trace else { return };
         let Some(instance) = &self.nodes[node].instance else { return };
-        trace.stood.resize(self.nodes.len(), Default::default());
-        let before = trace.stood[node];
+        trace.last_traced.resize(self.nodes.len(), Default::default());
+        let before = trace.last_traced[node];
         let (leader, term) = (instance.status.leader.get(), instance.status.term.get());
         let now =
             (term, leader == node as u64 + 1, instance.status.commit.get(), instance.store.applied.get());
         if now == before {
             return;
         }
-        trace.stood[node] = now;
+        trace.last_traced[node] = now;
         let mut news = Vec::new();
         if before.0 != now.0 || before.1 != now.1 {
             news.push(format!("{} term {}", if now.1 { "leads" } else { "follows in" }, now.0));
@@ -139,7 +143,7 @@ impl World {
     }
 }
 
-/// Commands and replies without their lengths.
+/// Formats RESP commands and replies without their lengths.
 fn resp_text(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     let is_length = |word: &str| word.starts_with(['*', '$']) && word != "$-1";
@@ -160,7 +164,7 @@ mod tests {
     use std::rc::Rc;
 
     #[test]
-    fn who_looks_on_changes_nothing_and_sees_commands_messages_and_writes() {
+    fn tracing_changes_nothing_and_shows_commands_messages_and_writes() {
         let lines: Rc<RefCell<Vec<String>>> = Rc::default();
         let sink = lines.clone();
         let traced =

@@ -1,4 +1,4 @@
-//! What travels between nodes and clients: the world's side of every connection.
+//! Simulates the traffic of all connections between nodes and clients, and runs the clients.
 
 use super::client::Client;
 use super::driver::{Connection, IoRequest};
@@ -10,21 +10,22 @@ use bytes::{Bytes, BytesMut};
 use quorate_runtime::io::{Fd, Token};
 use std::io::ErrorKind;
 
-/// How long a kernel waits before it sends again what was not acknowledged.
-const AGAIN: u64 = 200 * MS;
-/// How often it tries before it gives the connection up.
+/// The retransmission timeout of a kernel.
+const RETRANSMIT_AFTER: u64 = 200 * MS;
+/// The most attempts before a kernel gives up the connection.
 const TRIES_MAX: u32 = 20;
-/// A sender whose window is full of shorter segments waits for more room.
+/// A sender whose window is full of segments shorter than this on average waits for more space.
 const MEAN_SEGMENT_BYTES_MIN: usize = 16;
-/// It does so only after this many events. Tiny segments are a useful fault, but can make a run hundreds of times longer.
+/// That rule applies only after this many events. Tiny segments are a useful fault, but can make a run
+/// hundreds of times longer.
 const FRAGMENTED_EVENTS_MAX: u64 = 6_000_000;
 /// How long an attempt to connect to a machine that does not answer takes.
 const CONNECT_MAX_US: u64 = 3_000_000;
-/// One in so many times a client turns to another node.
-const WANDERS: u64 = 40;
+/// A client moves to another node before one in this many requests.
+const MOVES_ONE_IN: u64 = 40;
 
 impl World {
-    /// Grants what a node wants.
+    /// Handles the I/O requests of a node.
     pub(super) fn grant(&mut self, node: usize) {
         loop {
             let run_id = self.nodes[node].starts;
@@ -33,8 +34,8 @@ impl World {
                 return;
             }
             let io_requests = std::mem::take(&mut running.driver.io_requests);
-            for wish in io_requests {
-                match wish {
+            for request in io_requests {
+                match request {
                     IoRequest::File { operation, writes } => {
                         self.say_of_file(node, ">", operation);
                         let us = if writes { self.swarm.write_us } else { self.swarm.read_us };
@@ -55,7 +56,7 @@ impl World {
         }
     }
 
-    /// Lets a side say something that is not bytes. After it nothing follows.
+    /// Sends an end or a reset, and closes that direction of the connection.
     fn say(&mut self, connection: Connection, segment: Segment) {
         let Some(stream) = self.streams.get(connection.id) else { return };
         let pipe = &mut stream.pipes[connection.side];
@@ -66,7 +67,7 @@ impl World {
         pipe.waiting = None;
         self.launch(connection, segment);
     }
-    /// Puts a segment on its way.
+    /// Sends a segment, and schedules its arrival.
     pub(super) fn launch(&mut self, connection: Connection, segment: Segment) {
         let is_late = self.prng.chance(self.swarm.late_per_mille, 1000);
         let at = self.after_us(if is_late { 1_000_000 } else { self.swarm.delay_us });
@@ -77,7 +78,7 @@ impl World {
         pipe.flight.push_back(segment);
         self.plan(at, Event::Arrive { stream: connection.id, from: connection.side });
     }
-    /// The process at this side is gone; its kernel says so.
+    /// Closes or resets a connection whose process has died, as its kernel would.
     pub(super) fn hang_up(&mut self, connection: Connection) {
         let reset = self.prng.chance(1, 2);
         self.resets += u64::from(reset);
@@ -111,7 +112,7 @@ impl World {
             self.launch(connection, Segment::Data(segment));
         }
     }
-    /// A receiver has taken bytes: the window opens.
+    /// Opens the window after a receiver has consumed bytes.
     fn took(&mut self, connection: Connection, bytes: usize) {
         let Some(stream) = self.streams.get(connection.id) else { return };
         let from = 1 - connection.side;
@@ -127,7 +128,7 @@ impl World {
             && self.is_running_as(index, run_id)
         {
             self.pump(index, Connection { id: connection.id, side: from }, fd);
-            // Perhaps its send is over.
+            // Its send may have completed, so give it a turn.
             self.plan_within(10, Event::GoOn { node: index, run_id });
         }
     }
@@ -140,7 +141,7 @@ impl World {
         }
     }
 
-    /// A segment arrives, if it can.
+    /// Delivers the next segment, or schedules a retransmission if the link is cut.
     pub(super) fn arrive(&mut self, id: u64, from: usize) {
         let Some(stream) = self.streams.get(id) else { return };
         let (sender, receiver) = (stream.parties[from], stream.parties[1 - from]);
@@ -148,9 +149,9 @@ impl World {
             let pipe = &mut self.streams.get(id).expect("looked at above").pipes[from];
             pipe.tries += 1;
             if pipe.tries < TRIES_MAX {
-                return self.plan(self.now + AGAIN, Event::Arrive { stream: id, from });
+                return self.plan(self.now + RETRANSMIT_AFTER, Event::Arrive { stream: id, from });
             }
-            // The sender's kernel gives up. The other side hears nothing of it.
+            // The sender's kernel gives up. The other side is not notified.
             pipe.flight.clear();
             pipe.closed = true;
             self.coverage.saw(Reached::HalfOpen);
@@ -171,7 +172,7 @@ impl World {
             Party::Client(index) => self.deliver_to_client(index, connection, segment),
             Party::Node { index, run_id } => {
                 if !self.is_running_as(index, run_id) {
-                    return self.answer_for_nobody(connection, &segment);
+                    return self.answer_without_socket(connection, &segment);
                 }
                 let is_taken = self.nodes[index]
                     .instance
@@ -189,7 +190,7 @@ impl World {
                         stream.pipes[1 - side].flight.push_front(segment);
                         return self.plan_within(2_000, Event::Arrive { stream: id, from: 1 - side });
                     }
-                    return self.answer_for_nobody(connection, &segment);
+                    return self.answer_without_socket(connection, &segment);
                 };
                 match segment {
                     Segment::Data(bytes) => driver.arrive(fd, bytes),
@@ -200,8 +201,8 @@ impl World {
             }
         }
     }
-    /// Nobody listens at this side: a kernel answers data with a reset.
-    fn answer_for_nobody(&mut self, connection: Connection, segment: &Segment) {
+    /// Handles a segment for a side that has no socket. A kernel answers data with a reset.
+    fn answer_without_socket(&mut self, connection: Connection, segment: &Segment) {
         if matches!(segment, Segment::Data(_)) {
             self.resets += 1;
             self.say(connection, Segment::Reset);
@@ -212,7 +213,7 @@ impl World {
 
     fn deliver_to_client(&mut self, index: usize, connection: Connection, segment: Segment) {
         if self.clients[index].connection != Some(connection) {
-            return self.answer_for_nobody(connection, &segment);
+            return self.answer_without_socket(connection, &segment);
         }
         match segment {
             Segment::Data(bytes) => {
@@ -244,7 +245,7 @@ impl World {
 
     // ---- connections come ---------------------------------------------------------------------------------------
 
-    /// A node's attempt to connect arrives, or does not.
+    /// Handles a node's attempt to connect, which succeeds, is refused or times out.
     pub(super) fn connect(&mut self, node: usize, run_id: u64, token: Token, address: &str) {
         if !self.is_running_as(node, run_id) {
             return;
@@ -277,7 +278,7 @@ impl World {
         self.turn(target);
         Some(accepted.id)
     }
-    /// The answer to a node's attempt arrives.
+    /// Delivers the result of a node's attempt to connect.
     pub(super) fn connected(&mut self, node: usize, run_id: u64, token: Token, made: Result<u64, ErrorKind>) {
         let dialler = |id| Connection { id, side: 0 };
         if !self.is_running_as(node, run_id) {
@@ -286,7 +287,7 @@ impl World {
             }
             return;
         }
-        // What came of it meanwhile is void too.
+        // The connection may have ended meanwhile, which counts as a reset.
         let made = made.and_then(|id| self.streams.get(id).map(|_| id).ok_or(ErrorKind::ConnectionReset));
         let driver = &mut self.nodes[node].instance.as_mut().expect("it lives").driver;
         driver.connected(token, made.map(|id| (dialler(id), "peer:1".to_string())));
@@ -305,11 +306,11 @@ impl World {
         1000 * (1 + self.prng.below(think_us))
     }
 
-    /// A client's time has come.
+    /// Runs a client whose timer has fired.
     pub(super) fn client(&mut self, index: usize) {
         let client = &self.clients[index];
         if matches!(self.phase, Phase::Settle | Phase::Rest) && !client.is_busy() {
-            // It looks again now and then, so that time goes on.
+            // Keep a timer running, so that time advances.
             return self.set_timer(index, 100 * MS);
         }
         match client.connection {
@@ -325,12 +326,12 @@ impl World {
             Some(connection) if self.sent_to(index).is_some_and(|node| node != client.node) => {
                 self.client_leaves(index, connection);
             }
-            Some(connection) if self.prng.chance(1, WANDERS) => self.client_leaves(index, connection),
+            Some(connection) if self.prng.chance(1, MOVES_ONE_IN) => self.client_leaves(index, connection),
             Some(connection) => self.client_asks(index, connection),
         }
     }
-    /// While healing one client turns to where a write is owed; the others go on everywhere, so that a straggler has to catch up with a
-    /// log that grows.
+    /// The node that a client must use. While healing, one client moves to the node at which a write is still
+    /// needed. The others keep writing everywhere, so that a lagging node has to catch up with a growing log.
     fn sent_to(&self, index: usize) -> Option<usize> {
         self.wanted.filter(|_| index == 0)
     }
@@ -340,7 +341,8 @@ impl World {
         let pause = self.think();
         self.set_timer(index, pause);
     }
-    /// A client trusts the node that it talks to: what a liar tells its own clients, nobody answers for.
+    /// Picks a random correct node that serves clients. A client trusts its node, so there is no guarantee
+    /// for the clients of a Byzantine node.
     pub(super) fn any_trusted(&mut self) -> usize {
         loop {
             let node = self.prng.below(self.nodes.len() as u64) as usize;

@@ -1,6 +1,8 @@
-//! The [`Trainer`] runs rounds of one model through any correct node, repeats each call that fails, and checks every result bit for bit.
+//! The [`Trainer`] runs training rounds of one model through any correct node, repeats each call that fails,
+//! and checks every result bit for bit.
 //!
-//! With a deadline or an operator only n - f workers push, so the vectors of a round are known whenever it closes.
+//! With a deadline or an operator only n - f workers push, so the vectors of a round are known whenever it
+//! closes.
 
 use super::event::Event;
 use super::world::World;
@@ -48,7 +50,8 @@ pub(super) struct Trainer {
 impl Trainer {
     pub fn new(seed: u64) -> Trainer {
         let mut prng = Prng::from_seed(seed);
-        // Few workers have vectors in chunks. The rounds of many are too long to aggregate within their entry.
+        // With few workers, the vectors may be long enough to be stored in chunks. With many, a round is too
+        // long to aggregate within one entry.
         let (workers, dimension) = [(8, 3), (8, 300), (64, 8)][prng.below(3) as usize];
         // The later rules need options and limits that this trainer does not draw.
         let rules = &Rule::ALL[..=Rule::Bulyan as usize];
@@ -77,7 +80,7 @@ impl Trainer {
         self.step == Step::Push(0) && self.call.is_none()
     }
 
-    /// Worker 0 attacks.
+    /// Draws the vectors of a round. Worker 0 is Byzantine.
     fn begin_round(&mut self) {
         let (count, dimension) = (
             self.workers - usize::from(self.deadline_ms.is_some() || self.has_operator),
@@ -169,7 +172,7 @@ impl Trainer {
 }
 
 impl World {
-    /// The trainer's pause has ended. While the cluster heals, it finishes its round and stops.
+    /// Runs the trainer after its pause. While the cluster heals, it finishes its round and stops.
     pub(super) fn train(&mut self) {
         let Some(mut trainer) = self.trainer.take() else { return };
         match trainer.call.as_ref().map(Receiver::try_recv) {

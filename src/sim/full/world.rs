@@ -1,6 +1,8 @@
-//! Whole nodes under random faults. [`World::run`] is one run: events under faults, then healing, progress, equality.
+//! The event loop of the simulator for whole nodes. [`World::run`] is one run: it processes events under
+//! random faults, heals all faults, and then checks that the cluster makes progress and that the replicas
+//! converge.
 //!
-//! One thread, one queue of what is going to happen, virtual time that jumps from one event to the next.
+//! It runs on one thread, with one event queue and a virtual clock that jumps from one event to the next.
 
 use super::bank::Bank;
 use super::checks::{Checks, FaultyActions};
@@ -34,48 +36,52 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::sync::Arc;
 
-/// Nanoseconds of a millisecond.
+/// Nanoseconds per millisecond.
 pub(super) const MS: u64 = 1_000_000;
-/// How long a healed cluster may take to make progress and become equal.
+/// How long a healed cluster may take to make progress and converge.
 const HEALING_MAX: u64 = 120_000 * MS;
-/// Slower files are a fault: a group may take a snapshot at every slot, and a replica then cannot keep up with its clients.
+/// The maximum file delay after healing. A longer one counts as a fault: a group may take a snapshot at every
+/// slot, and a replica then cannot keep up with its clients.
 const HEALED_FILE_DELAY: std::time::Duration = std::time::Duration::from_millis(20);
 /// How long a cluster without a live majority is watched.
 const WATCHED: u64 = 3_000 * MS;
-/// Who has lost nothing that was durable starts: "damage" that is none would take nodes away (hazard S7).
+/// Property: a node that has lost no durable data starts. Falsely detected damage would take nodes out of
+/// service (hazard S7).
 const SOUND_STARTS: &str = "sound nodes start";
-/// A connection over which came what its peer did not say in that order ends (RFC 4303, 3.4.3).
+/// Property: a connection ends if it delivers data that the peer did not send in that order (RFC 4303,
+/// 3.4.3).
 const TAMPERED_ENDS: &str = "tampered connections end";
-/// What a healed cluster owes.
+/// Property: a healed cluster makes progress.
 const PROGRESS: &str = "progress after healing";
-/// Turns in a row, a microsecond apart, that an agent may ask for and do nothing in: a core would burn for as long.
-const VAIN_WAKES_MAX: u32 = 1000;
-/// Who has nothing to do sleeps.
+/// How many consecutive idle turns, a microsecond apart, an agent may request. A real node would spin on a
+/// core for that long.
+const IDLE_WAKES_MAX: u32 = 1000;
+/// Property: a node with nothing to do sleeps.
 const BUSY: &str = "no busy waiting";
-/// Starts in vain, all faults healed, after which a node is taken to refuse.
-const VAIN_STARTS_MAX: u32 = 3;
+/// After this many failed starts with all faults healed, a node counts as refusing to start.
+const FAILED_STARTS_MAX: u32 = 3;
 
-/// What the world keeps of a node.
+/// The simulator's state for a node, which outlives restarts.
 #[derive(Clone, Debug, Default)]
 pub(super) struct NodeRecord {
     pub(super) paused_until: u64,
     pub(super) wake_at: Option<u64>,
     /// The machine has no power: its kernel does not answer.
     pub(super) dark: bool,
-    /// Another node has once got no answer from the machine, not even a refusal.
+    /// The machine has at some point left another node without any answer, even a refused connection.
     pub(super) was_silent: bool,
     /// Whether the node's disk is currently slow.
     pub(super) slow: bool,
-    /// It is going down in order.
+    /// The node is shutting down gracefully.
     pub(super) draining: bool,
-    /// Writes that clients of this node were told of.
+    /// Writes acknowledged to clients of this node.
     pub(super) written: u64,
     /// The newest term that it led.
     led: u64,
-    vain_starts: u32,
-    /// Times in a row that an agent asked to be called at once and had nothing to do.
-    vain_wakes: u32,
-    /// Bytes may have been lost that it had acknowledged.
+    failed_starts: u32,
+    /// Consecutive times that an agent requested an immediate turn and had nothing to do.
+    idle_wakes: u32,
+    /// The node may have lost data that it had acknowledged.
     pub(super) has_lost_durability: bool,
     /// It has finished a start, so it has a log.
     pub(super) has_started: bool,
@@ -88,22 +94,22 @@ pub(super) struct NodeRecord {
 /// The phase of a run, which decides what clients may send.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Phase {
-    /// Whatever they like.
+    /// Clients send any request.
     Work,
-    /// Nothing, until all that was asked is answered.
+    /// Clients send nothing until all pending requests are answered.
     Settle,
-    /// They read every key once.
+    /// Clients read every key once.
     Audit,
     /// Clients send nothing more.
     Rest,
 }
 
-/// What a run came to.
+/// The statistics of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
     /// Hash of everything that happened, in order.
     pub transcript: u64,
-    /// How many events there were.
+    /// Events processed.
     pub events: u64,
     /// Nanoseconds of simulated time.
     pub simulated: u64,
@@ -117,17 +123,17 @@ pub struct Outcome {
     pub refused: u64,
     /// Writes of unknown outcome.
     pub unknown: u64,
-    /// Own snapshots made durable.
+    /// Snapshots that nodes took themselves and made durable.
     pub snapshots: u64,
     /// A leader's snapshots made durable and loaded.
     pub installed: u64,
     /// The number of starts of all nodes.
     pub starts: u64,
-    /// Lives that ended by an error of the node's own.
+    /// Incarnations that ended with a fatal error in the node.
     pub failures: u64,
-    /// Nodes that would not start with what they found.
+    /// Nodes that refused to start from the state on their disks.
     pub refusals: u64,
-    /// Sectors that crashes left old.
+    /// Sectors that kept their old content in a crash.
     pub torn: u64,
     /// Writes that failed once with EIO.
     pub errors: u64,
@@ -139,17 +145,17 @@ pub struct Outcome {
     pub unreadable: u64,
     /// Connections that ended by a reset.
     pub resets: u64,
-    /// 1 when too few nodes were left for any progress: they were right to wait.
+    /// 1 if too few nodes were left for progress, so that waiting was correct.
     pub waiting: u64,
-    /// 1 when a device lied about a sync: safety was not to be had.
+    /// 1 if a disk acknowledged a sync without making the data durable, so that safety could not be required.
     pub lost_durability: u64,
     /// Keys whose history the search left undecided.
     pub undecided: u64,
     /// Groups that switched their protocol.
     pub switches: u64,
-    /// Replicas that missed the seal of a switch, and needed a state transfer.
+    /// Replicas that missed the stop slot of a protocol switch and needed a state transfer.
     pub left_behind: u64,
-    /// What happened along the way.
+    /// The situations that the run reached.
     pub coverage: Coverage,
 }
 
@@ -162,9 +168,9 @@ pub struct World {
     pub(super) nodes: Vec<Node>,
     pub(super) outside: Vec<NodeRecord>,
     pub(super) network: Network,
-    /// Nodes of which nothing is demanded.
+    /// Byzantine nodes, which the checks exempt.
     pub(super) byzantine: NodeSet,
-    /// Nodes whose disks may rot.
+    /// Nodes whose disks may suffer bit rot.
     pub(super) rotting: Vec<usize>,
     pub(super) backup: Option<Backup>,
     pub(super) is_healing: bool,
@@ -196,7 +202,7 @@ pub struct World {
     pub(super) trace: Option<Trace>,
     pub(super) coverage: Coverage,
     pub(super) phase: Phase,
-    /// While healing: the node at which a write is owed.
+    /// While healing: the node at which a write must succeed next.
     pub(super) wanted: Option<usize>,
     queue: BinaryHeap<Reverse<Planned>>,
     serial: u64,
@@ -209,23 +215,25 @@ pub struct World {
 }
 
 impl World {
-    /// One run: `events` under the faults that `seed` stands for, then healing. Panics when a property does not hold.
+    /// Runs `events` events under the faults drawn from `seed`, then heals the cluster. Panics if a property
+    /// is violated.
     pub fn run(seed: u64, events: u64) -> Outcome {
         World::run_swarm(seed, Swarm::draw(&mut Prng::from_seed(seed)), events)
     }
 
-    /// One run with a mixture of one's own.
+    /// One run with the given configuration and faults.
     pub fn run_swarm(seed: u64, swarm: Swarm, events: u64) -> Outcome {
         World::new(seed, swarm).play_seed(seed, events)
     }
-    /// The same run; each input and each effect becomes a line.
+    /// Like `run_swarm`, and passes each input and each effect to `line`.
     pub fn run_traced(seed: u64, swarm: Swarm, events: u64, line: impl FnMut(&str) + 'static) -> Outcome {
         let mut world = World::new(seed, swarm);
         world.trace = Some(Trace::new(line));
         world.play_seed(seed, events)
     }
 
-    /// A restore undoes acknowledged writes, which the other checkers forbid. So it gets a cluster of its own.
+    /// A restore undoes acknowledged writes, which the other checkers forbid, so it runs on a separate
+    /// cluster.
     fn play_seed(self, seed: u64, events: u64) -> Outcome {
         let restores = self.swarm.has_operations() && seed % 4 == 3;
         let outcome = self.play(events);
@@ -348,7 +356,7 @@ impl World {
         self.serial += 1;
         self.queue.push(Reverse(Planned { at, serial: self.serial, event }));
     }
-    /// Plans an event within so many microseconds.
+    /// Schedules an event at a random time within `us` microseconds.
     pub(super) fn plan_within(&mut self, us: u64, event: Event) {
         let at = self.after_us(us);
         self.plan(at, event);
@@ -362,7 +370,7 @@ impl World {
         let event = Event::Client { index, timer: self.serial };
         self.plan(self.now + after, event);
     }
-    /// Whether the node runs, in this life.
+    /// Whether the node is running as incarnation `run_id`.
     pub(super) fn is_running_as(&self, node: usize, run_id: u64) -> bool {
         self.nodes[node].instance.is_some() && self.nodes[node].starts == run_id
     }
@@ -381,7 +389,7 @@ impl World {
         self.queue.retain(|planned| !matches!(planned.0.event, Event::Operator { .. }));
     }
 
-    /// Lets this many milliseconds pass, under the faults of the swarm.
+    /// Runs for `millis` milliseconds under the swarm's faults.
     pub(super) fn run_for(&mut self, millis: u64) {
         let until = self.now + millis * MS;
         self.schedule_processes();
@@ -393,7 +401,7 @@ impl World {
         self.now = until;
     }
 
-    /// Lets the next event happen.
+    /// Processes the next event.
     pub(super) fn tick(&mut self) {
         self.schedule_processes();
         let Reverse(Planned { at, event, .. }) = self.queue.pop().expect("clients never rest before the end");
@@ -407,7 +415,7 @@ impl World {
             _ => 0,
         };
         if at < paused {
-            // It goes on when the pause is over, and then finds out anew when it is to be called.
+            // The node resumes when the pause ends, and then computes its next deadline again.
             if let Event::Wake { node, .. } = event {
                 self.outside[node].wake_at = None;
                 return;
@@ -501,15 +509,15 @@ impl World {
         let run_id = self.nodes[node].starts;
         match started {
             Some(took) => {
-                (outside.vain_starts, outside.has_started) = (0, true);
+                (outside.failed_starts, outside.has_started) = (0, true);
                 let at = self.now + took.as_nanos() as u64 + MS;
                 self.plan(at, Event::Up { node, run_id });
                 self.attach_taps(node);
             }
             None if self.nodes[node].down == Some(Down::Crashed) => {
-                outside.vain_starts += 1;
+                outside.failed_starts += 1;
                 self.coverage.saw(Reached::CutStart);
-                if self.is_healing && VAIN_STARTS_MAX < outside.vain_starts {
+                if self.is_healing && FAILED_STARTS_MAX < outside.failed_starts {
                     self.nodes[node].down = Some(Down::Refused("it cannot read or write its disk".into()));
                     self.refusals += 1;
                 } else {
@@ -525,7 +533,7 @@ impl World {
         self.crash(node, false);
         self.nodes[node].down = Some(Down::Refused("it was removed".into()));
     }
-    /// A node would not start: it must have been given reason to.
+    /// Checks that a node that refused to start had a reason to.
     fn refused(&mut self, node: usize) {
         self.refusals += 1;
         self.members.stranded.insert(super::inspect::id(node));
@@ -545,7 +553,7 @@ impl World {
             node + 1
         );
     }
-    /// A file operation begins or ends.
+    /// Traces the start or end of a file operation.
     pub(super) fn say_of_file(&mut self, node: usize, arrow: &str, operation: u64) {
         if self.trace.is_some()
             && let Some(what) =
@@ -555,7 +563,7 @@ impl World {
         }
     }
 
-    /// A turn of a node that runs, and what it wants from the world.
+    /// Runs one turn of a running node and processes its output.
     pub(super) fn turn(&mut self, node: usize) {
         if self.now < self.outside[node].paused_until {
             return;
@@ -603,8 +611,8 @@ impl World {
         let Some(due) = running.deadline() else { return };
         let in_vain = turn.was_idle && due <= running.driver.now;
         let outside = &mut self.outside[node];
-        outside.vain_wakes = if in_vain { outside.vain_wakes + 1 } else { 0 };
-        must_rest(outside.vain_wakes, node, || running.due_agents());
+        outside.idle_wakes = if in_vain { outside.idle_wakes + 1 } else { 0 };
+        check_no_busy_waiting(outside.idle_wakes, node, || running.due_agents());
         self.wake(node, self.nodes[node].world_time(due).max(self.now + 1000));
     }
 
@@ -617,7 +625,7 @@ impl World {
         }
     }
 
-    /// Adds where a node stands to the transcript.
+    /// Adds a node's state to the transcript.
     fn note(&mut self, node: usize) {
         self.say_standing(node);
         let mut what = [self.now, node as u64, self.nodes[node].starts, 0, 0, 0];
@@ -638,7 +646,7 @@ impl World {
         }
     }
 
-    /// A node's life ends; it comes back a little later.
+    /// Crashes a node and schedules its restart.
     pub(super) fn crash(&mut self, node: usize, power: bool) {
         let Some(instance) = &self.nodes[node].instance else { return };
         let connections: Vec<_> = instance.driver.connections().collect();
@@ -647,7 +655,7 @@ impl World {
         }
         let seed = self.prng.next_u64();
         let strayed = self.nodes[node].disk().strayed.map(|at| at * MS + RESTS_AFTER_MS * MS);
-        // A write that is not where it was said to be, and of which the log has not said yet that it is durable, looks torn.
+        // A misdirected write looks like a torn one until the log has recorded that it is durable.
         let has_strayed = strayed.is_some_and(|rests| self.now < rests);
         self.outside[node].has_lost_durability |=
             has_strayed || power && self.nodes[node].disk().ignores_sync;
@@ -660,9 +668,9 @@ impl World {
         self.plan_within(800_000, Event::Start { node });
     }
 
-    // ---- afterwards ---------------------------------------------------------------------------------------------
+    // ---- healing and final checks ----
 
-    /// Correct nodes that start.
+    /// Correct nodes that do not refuse to start.
     fn live(&self) -> Vec<usize> {
         let is_up = |node: &usize| !matches!(self.nodes[*node].down, Some(Down::Refused(_)));
         let live =
@@ -675,13 +683,12 @@ impl World {
         self.swarm.members.is_none() || self.members.serves(self.nodes[node].id())
     }
 
-    /// Whether nothing is demanded of a node.
     pub(super) fn is_byzantine(&self, node: usize) -> bool {
         self.byzantine.contains(self.nodes[node].id())
     }
 
-    /// Everything works again: a cluster with a live quorum must make progress at every live node, answer everything, and become
-    /// equal. Gives back whether there was a quorum.
+    /// Heals all faults. A cluster with a live quorum must then make progress at every live node, answer all
+    /// requests, and converge. Returns whether there was a quorum.
     fn heal(&mut self) -> bool {
         self.calm();
         let begun = self.now;
@@ -697,7 +704,7 @@ impl World {
                 }
                 continue;
             }
-            // With groups, `heal_groups` demands a write per node and group instead.
+            // With groups, `heal_groups` requires a write per node and group instead.
             let behind = live
                 .iter()
                 .find(|node| self.groups.is_none() && self.outside[**node].written == written[**node]);
@@ -758,7 +765,7 @@ impl World {
         }
         for node in 0..self.nodes.len() {
             self.outside[node].paused_until = 0;
-            self.outside[node].vain_starts = 0;
+            self.outside[node].failed_starts = 0;
             self.happen(Event::DiskWell { node });
             self.nodes[node].disk().errors_due = 0;
             self.nodes[node].data_disk.errors_due = 0;
@@ -769,7 +776,7 @@ impl World {
             }
             pbft::calm(&self.nodes[node].turn);
             if self.outside[node].draining {
-                // It takes nothing any more: it comes back.
+                // A draining node accepts no more requests, so restart it.
                 self.crash(node, false);
             }
             self.nudge(node);
@@ -805,7 +812,7 @@ impl World {
         fail(PROGRESS, format_args!("{missing}\n{nodes}"))
     }
 
-    /// The checks of everything that clients were told, and the sums.
+    /// Checks the clients' history and computes the run's statistics.
     fn close(mut self, waiting: bool) -> Outcome {
         for index in 0..self.clients.len() {
             self.account.lose(&mut self.clients[index], self.now);
@@ -862,28 +869,28 @@ impl World {
         outcome
     }
 
-    /// What was met with, of what is counted elsewhere too.
-    fn reached(&mut self, came_to: &Outcome) -> Coverage {
+    /// Adds the run's statistics to the coverage.
+    fn reached(&mut self, outcome: &Outcome) -> Coverage {
         let harms: Vec<DiskFaultCounts> = self.nodes.iter_mut().flat_map(Node::harms).collect();
         let misdirected = harms.iter().map(|harms| harms.misdirected).sum();
         let short = harms.iter().map(|harms| harms.short).sum();
         for (what, times) in [
-            (Reached::Written, came_to.acknowledged),
-            (Reached::Read, came_to.reads),
-            (Reached::WriteRefused, came_to.refused),
-            (Reached::WriteUnknown, came_to.unknown),
-            (Reached::Snapshotted, came_to.snapshots),
-            (Reached::Installed, came_to.installed),
-            (Reached::Torn, came_to.torn),
-            (Reached::WriteFailed, came_to.errors),
-            (Reached::DiskFull, came_to.full),
-            (Reached::BitFlipped, came_to.flipped),
-            (Reached::Unreadable, came_to.unreadable),
+            (Reached::Written, outcome.acknowledged),
+            (Reached::Read, outcome.reads),
+            (Reached::WriteRefused, outcome.refused),
+            (Reached::WriteUnknown, outcome.unknown),
+            (Reached::Snapshotted, outcome.snapshots),
+            (Reached::Installed, outcome.installed),
+            (Reached::Torn, outcome.torn),
+            (Reached::WriteFailed, outcome.errors),
+            (Reached::DiskFull, outcome.full),
+            (Reached::BitFlipped, outcome.flipped),
+            (Reached::Unreadable, outcome.unreadable),
             (Reached::Misdirected, misdirected),
             (Reached::ShortTransfer, short),
-            (Reached::Ended, came_to.failures),
-            (Reached::Refused, came_to.refusals),
-            (Reached::Reset, came_to.resets),
+            (Reached::Ended, outcome.failures),
+            (Reached::Refused, outcome.refusals),
+            (Reached::Reset, outcome.resets),
             (Reached::Tampered, self.tampered),
             (Reached::Replayed, self.replayed),
         ] {
@@ -893,9 +900,9 @@ impl World {
     }
 }
 
-/// Who is woken again and again and has nothing to do would take a whole core.
-fn must_rest(vain_wakes: u32, node: usize, due_agents: impl FnOnce() -> Vec<&'static str>) {
-    let rests = vain_wakes < VAIN_WAKES_MAX;
+/// Fails if a node is woken repeatedly with nothing to do, which would occupy a whole core.
+fn check_no_busy_waiting(idle_wakes: u32, node: usize, due_agents: impl FnOnce() -> Vec<&'static str>) {
+    let rests = idle_wakes < IDLE_WAKES_MAX;
     hold!(BUSY, rests, "node {}: {:?} with nothing to do", node + 1, due_agents());
 }
 
@@ -914,9 +921,10 @@ mod tests {
         assert_eq!((outcome.failures, outcome.refusals, outcome.waiting, outcome.starts), (0, 0, 0, 3));
     }
 
-    /// Only what it has heard of makes it call slots decided: its own replica is never asked for any.
+    /// The Byzantine node can call slots decided only from what it has overheard, because its own replica is
+    /// never asked for any.
     #[test]
-    fn a_liar_that_nothing_reaches_knows_what_correct_nodes_say_to_each_other() {
+    fn an_isolated_byzantine_node_overhears_correct_nodes() {
         let (protocol, level, nodes) = (ProtocolName::Pbft, SimLevel::Two, Some(4));
         let options = Options { protocol, level, nodes, faults: Faults::NONE, ..Options::of(0) };
         let mut swarm = Swarm::of(1, &options);
@@ -931,13 +939,13 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_never_rests_is_told() {
-        must_rest(VAIN_WAKES_MAX - 1, 0, Vec::new);
-        violates("no busy waiting", || must_rest(VAIN_WAKES_MAX, 0, || vec!["log"]));
+    fn a_busy_waiting_node_is_reported() {
+        check_no_busy_waiting(IDLE_WAKES_MAX - 1, 0, Vec::new);
+        violates("no busy waiting", || check_no_busy_waiting(IDLE_WAKES_MAX, 0, || vec!["log"]));
     }
 
     #[test]
-    fn a_cluster_that_does_not_go_on_is_told() {
+    fn a_cluster_without_progress_is_reported() {
         let world = World::new(1, Swarm::calm(3));
         violates("progress after healing", || world.stuck(None));
     }

@@ -1,7 +1,8 @@
-//! What a history is made of: operations with an interval of time, a key, what was asked and what was answered.
+//! The data model of a history: operations, each with a time interval, a key, a request and a reply.
 //!
-//! [`History`] is the principal type; [`Builder`] makes one from whole operations or from invoke and complete events.
-//! An operation whose outcome nobody knows has no end: it may take effect at any time after its start, or never.
+//! [`History`] is the main type. [`Builder`] builds one from whole operations or from invoke and complete
+//! events. An operation with an unknown outcome has no end: it may take effect at any time after its start,
+//! or never.
 
 use super::models::Model;
 use hashbrown::HashMap;
@@ -10,18 +11,19 @@ use siphasher::sip::SipHasher13;
 use std::fmt;
 use std::hash::BuildHasherDefault;
 
-/// A map whose order never shows, hashed alike in every run.
+/// A hash map with the same hasher in every run. Nothing depends on its iteration order.
 pub(super) type Table<K, V> = HashMap<K, V, BuildHasherDefault<SipHasher13>>;
 
-/// Operations that one history may hold; an interval of a list is a `u32` place and every operation has two.
+/// The maximum number of operations in a history. The search list has `u32` indices, and two entries per
+/// operation.
 pub const OPERATIONS_MAX: usize = 1 << 30;
 
 /// A value as a client wrote or read it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Literal {
-    /// There is none.
+    /// No value.
     Nil,
-    /// A number, and every text that is one in its shortest form: Redis tells the two apart nowhere.
+    /// An integer, or a string that is an integer in canonical form. Redis does not distinguish the two.
     Integer(i64),
     /// Any other text.
     Text(Box<str>),
@@ -30,17 +32,17 @@ pub enum Literal {
 }
 
 impl Literal {
-    /// A text, which is a number when it is one in its shortest form.
+    /// Converts a string, to an integer if it is one in canonical form.
     pub(crate) fn text(text: &str) -> Literal {
         canonical_integer(text).map_or_else(|| Literal::Text(text.into()), Literal::Integer)
     }
-    /// A hash with these fields; the last of equal names counts.
+    /// A hash with these fields. Of duplicate names, the last wins.
     pub(crate) fn fields(fields: impl IntoIterator<Item = (Box<str>, Literal)>) -> Literal {
         Literal::Fields(fields.into_iter().collect::<SortedMap<_, _>>().into_iter().collect())
     }
 }
 
-/// The number that `text` is, if printing that number gives `text` again (so neither `007` nor `+7`).
+/// Parses `text` as an integer if printing the result gives `text` again (so neither `007` nor `+7`).
 pub(super) fn canonical_integer(text: &str) -> Option<i64> {
     let number: i64 = text.parse().ok()?;
     let digits = text.strip_prefix('-').unwrap_or(text);
@@ -66,35 +68,36 @@ impl fmt::Display for Literal {
     }
 }
 
-/// What was asked of a key.
+/// The kind of an operation on a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verb {
-    /// Its value. (`GET`)
+    /// Returns the value. (`GET`)
     Read,
-    /// Be this value. (`SET`)
+    /// Sets the value. (`SET`)
     Write,
-    /// Be the second value if you are the first; answers whether. (`SET IFEQ`, `SET NX`)
+    /// Sets the second argument if the value equals the first, and returns whether it did. (`SET IFEQ`,
+    /// `SET NX`)
     CompareAndSet,
-    /// Grow by this text; answers the length. (`APPEND`)
+    /// Appends a string and returns the new length. (`APPEND`)
     Append,
-    /// Grow by this number; answers the sum. (`INCRBY`)
+    /// Adds a number and returns the sum. (`INCRBY`)
     Add,
-    /// Be absent; answers whether there was anything. (`DEL`)
+    /// Deletes the key and returns whether it existed. (`DEL`)
     Delete,
-    /// The value of a field. (`HGET`)
+    /// Returns the value of a field. (`HGET`)
     FieldRead,
-    /// The field be this value; answers whether it is new. (`HSET`)
+    /// Sets a field and returns whether it is new. (`HSET`)
     FieldWrite,
-    /// The field be absent; answers whether it was there. (`HDEL`)
+    /// Deletes a field and returns whether it existed. (`HDEL`)
     FieldDelete,
-    /// The field grow by this number; answers the sum. (`HINCRBY`)
+    /// Adds a number to a field and returns the sum. (`HINCRBY`)
     FieldAdd,
-    /// All fields. (`HGETALL`)
+    /// Returns all fields. (`HGETALL`)
     FieldsRead,
 }
 
 impl Verb {
-    /// All, with the name that files use, the number of arguments, and other names that are understood.
+    /// All verbs, each with its name in files, its number of arguments, and its aliases.
     const ALL: [(Verb, &'static str, usize, &'static [&'static str]); 11] = [
         (Verb::Read, "read", 0, &["get"]),
         (Verb::Write, "write", 1, &["set", "put"]),
@@ -108,7 +111,7 @@ impl Verb {
         (Verb::FieldAdd, "hincrby", 2, &[]),
         (Verb::FieldsRead, "hgetall", 0, &[]),
     ];
-    /// The verb of that name.
+    /// Parses a verb's name or alias.
     pub(crate) fn parse(name: &str) -> Option<Verb> {
         let is = |known: &&str| known.eq_ignore_ascii_case(name);
         let found = Verb::ALL.iter().find(|(_, own, _, others)| is(own) || others.iter().any(is));
@@ -129,17 +132,17 @@ impl Verb {
 pub struct Operation {
     /// The client's number.
     pub client: u64,
-    /// Which key, as a place in [`History::keys`].
+    /// The key, as an index into [`History::keys`].
     pub key: u32,
     /// The kind of operation.
     pub verb: Verb,
     /// Its arguments, as many as the verb takes.
     pub args: Vec<Literal>,
-    /// What was answered, where that was recorded and says something.
+    /// The reply, if it was recorded and carries information.
     pub result: Option<Literal>,
     /// The operation's start time.
     pub start: u64,
-    /// When it was answered; none while the outcome is unknown. Not before `start`.
+    /// The time of the reply, not before `start`. `None` while the outcome is unknown.
     pub end: Option<u64>,
     /// The line of the file where it starts.
     pub line: u64,
@@ -166,20 +169,20 @@ pub enum Outcome {
     Ok,
     /// It certainly took no effect.
     Fail,
-    /// Nobody knows: it may take effect later, or never, but not twice.
+    /// It may take effect later or never, but not twice.
     Unknown,
 }
 
-/// What clients saw of a system.
+/// The operations that clients observed.
 #[derive(Default, Debug)]
 pub struct History {
     /// Names of keys.
     pub keys: Vec<Box<str>>,
-    /// All that may have taken effect, in the order of the file.
+    /// All operations that may have taken effect, in file order.
     pub operations: Vec<Operation>,
-    /// Operations that certainly took no effect and say nothing.
+    /// The number of operations that certainly had no effect and carry no information.
     pub refused: u64,
-    /// What the file says or suggests about its model.
+    /// The model that the file names or implies.
     pub model: Option<Model>,
 }
 
@@ -188,7 +191,7 @@ impl History {
     pub fn unknown(&self) -> usize {
         self.operations.iter().filter(|o| o.end.is_none()).count()
     }
-    /// The operations of each key, as places in `operations`.
+    /// The operations of each key, as indices into `operations`.
     pub(crate) fn by_key(&self) -> Vec<Vec<u32>> {
         let mut parts = vec![Vec::new(); self.keys.len()];
         for (place, operation) in self.operations.iter().enumerate() {
@@ -198,10 +201,10 @@ impl History {
     }
 }
 
-/// What is wrong with an event.
+/// Why an event is invalid.
 #[derive(thiserror::Error, PartialEq, Eq, Debug)]
 pub enum InvalidEvent {
-    /// A client is a sequence of operations.
+    /// A client starts an operation while another of its operations is pending.
     #[error(
         "client {client} starts an operation while its operation of line {line} is pending; use another client number"
     )]
@@ -220,7 +223,7 @@ pub enum InvalidEvent {
     /// Some events have a time and some have none.
     #[error("some events have a time and others do not; give a time for all or for none")]
     MixedTimes,
-    /// It ends before it starts.
+    /// An operation ends before it starts.
     #[error("the operation ends at {end}, before its start at {start}")]
     Backwards {
         /// The operation's start time.
@@ -238,7 +241,7 @@ pub enum InvalidEvent {
         /// The number of arguments given.
         has: usize,
     },
-    /// More than the checker numbers.
+    /// There are more operations than the checker can index.
     #[error("more than {OPERATIONS_MAX} operations; check a part of the history")]
     TooMany,
 }
@@ -254,18 +257,18 @@ pub struct Invocation<'a> {
     pub verb: Verb,
     /// The operation's arguments.
     pub args: Vec<Literal>,
-    /// When; none where the order of lines is the time.
+    /// The start time. `None` if the order of the lines gives the time.
     pub time: Option<u64>,
     /// The event's line in the file.
     pub line: u64,
 }
 
-/// Makes a history, operation by operation or event by event.
+/// Builds a history from whole operations or from events.
 #[derive(Default, Debug)]
 pub struct Builder {
     history: History,
     keys: Table<Box<str>, u32>,
-    /// Operation without an end, by client.
+    /// Each client's pending operation.
     pending: Table<u64, u32>,
     /// Operations that turned out to have had no effect.
     dropped: Vec<u32>,
@@ -274,12 +277,12 @@ pub struct Builder {
 }
 
 impl Builder {
-    /// The file says or suggests this model.
+    /// Records the model that the file names or implies.
     pub fn suggest(&mut self, model: Model) {
         self.history.model.get_or_insert(model);
     }
 
-    /// A client asks.
+    /// Records the start of an operation.
     pub fn invoke(&mut self, invocation: Invocation<'_>) -> Result<(), InvalidEvent> {
         let client = invocation.client;
         if let Some(place) = self.pending.get(&client) {
@@ -291,7 +294,7 @@ impl Builder {
         Ok(())
     }
 
-    /// A client is answered.
+    /// Records the completion of a client's pending operation.
     pub fn complete(
         &mut self,
         client: u64,
@@ -304,12 +307,12 @@ impl Builder {
         self.close(place, outcome, result, end)
     }
 
-    /// What the client that will be answered next has asked.
+    /// Returns the client's pending operation.
     pub fn asked(&self, client: u64) -> Option<&Operation> {
         self.pending.get(&client).map(|place| &self.history.operations[*place as usize])
     }
 
-    /// An operation from its start to its end.
+    /// Records a whole operation.
     pub fn whole(
         &mut self,
         invocation: Invocation<'_>,
@@ -321,7 +324,7 @@ impl Builder {
         self.close(place, outcome, result, end)
     }
 
-    /// The history. Whoever was never answered has an unknown outcome.
+    /// Returns the history. Operations that are still pending have an unknown outcome.
     pub fn finish(mut self) -> History {
         self.dropped.sort_unstable();
         self.history.refused = self.dropped.len() as u64;
@@ -374,14 +377,14 @@ impl Builder {
             }
             Outcome::Ok => {
                 operation.end = Some(end);
-                // What a write answers says nothing about the key.
+                // A write's reply carries no information about the key.
                 operation.result = result.filter(|_| operation.verb != Verb::Write);
             }
         }
         Ok(())
     }
 
-    /// The time of the next event: its own, or its place.
+    /// The time of the next event: `time`, or else the event's sequence number.
     fn clock(&mut self, time: Option<u64>) -> Result<u64, InvalidEvent> {
         if *self.timed.get_or_insert(time.is_some()) != time.is_some() {
             return Err(InvalidEvent::MixedTimes);

@@ -1,26 +1,29 @@
-//! The configurations already visited: which operations are linearized, and the state.
+//! The search's cache of visited configurations. A configuration is the set of linearized operations and the
+//! resulting state.
 //!
-//! G. Lowe, "Testing for linearizability", 2017, section 5, remembers a bit set per configuration. Here known operations below the first
-//! that is not linearized are left out of it, so a configuration takes a few words however long the history is. Configurations are
-//! found by a hash and then compared in full.
+//! G. Lowe, "Testing for linearizability", 2017, section 5, stores a bit set per configuration. Here the bit
+//! set omits the completed operations before the first one that is not linearized, so a configuration takes a
+//! few words regardless of the history's length. Configurations are looked up by hash and then compared in
+//! full.
 
 use super::states::{State, mix};
 use hashbrown::HashTable;
 
-/// Which operations are linearized. Those with an end and those without are numbered apart, each in the order of their starts.
+/// The set of linearized operations. Operations with and without an end are numbered separately, each in the
+/// order of their starts.
 #[derive(Debug)]
 pub struct Taken {
     ended: Vec<u64>,
     open: Vec<u64>,
-    /// First word of `ended` with a zero; all before it are ones.
+    /// The first word of `ended` with a zero bit. All earlier words are all ones.
     low: usize,
-    /// No word of `ended` from here on has a one.
+    /// All words of `ended` from here on are zero.
     high: usize,
-    /// Sum (by exclusive or) over what is taken.
+    /// The XOR of the hashes of the linearized operations.
     hash: u64,
 }
 
-/// The place of an operation among those of its kind.
+/// The index of an operation among those of its kind.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Place {
     /// The index among the operations that have an end time.
@@ -37,12 +40,12 @@ pub struct Undo {
 }
 
 impl Taken {
-    /// Nothing taken yet.
+    /// An empty set.
     pub fn new(ended: usize, open: usize) -> Taken {
         let words = |count: usize| vec![0; count.div_ceil(64)];
         Taken { ended: words(ended), open: words(open), low: 0, high: 0, hash: 0 }
     }
-    /// True if it is taken.
+    /// Whether the operation is in the set.
     pub fn has(&self, place: Place) -> bool {
         let (words, bit) = match place {
             Place::Ended(bit) => (&self.ended, bit),
@@ -50,7 +53,7 @@ impl Taken {
         };
         words[bit as usize / 64] >> (bit % 64) & 1 == 1
     }
-    /// Takes one more.
+    /// Adds an operation.
     pub fn take(&mut self, place: Place) -> Undo {
         assert!(!self.has(place), "{place:?} takes effect twice");
         let undo = Undo { low: self.low as u32, high: self.high as u32 };
@@ -63,7 +66,7 @@ impl Taken {
         }
         undo
     }
-    /// Gives the last one taken back.
+    /// Removes the operation that was added last.
     pub fn give_back(&mut self, place: Place, undo: Undo) {
         assert!(self.has(place), "{place:?} was not taken");
         self.flip(place);
@@ -87,7 +90,8 @@ impl Taken {
 /// The configurations visited, within a memory limit.
 #[derive(Debug)]
 pub struct Memo {
-    /// Records one after another: hash, state and lengths, low, words of the window, words of the open ones.
+    /// Consecutive records: hash, state and lengths, `low`, the window's words, and the words of the
+    /// operations without an end.
     words: Vec<u64>,
     places: HashTable<usize>,
     bytes_max: usize,
@@ -98,16 +102,17 @@ pub struct Memo {
 const HEADER: usize = 3;
 
 impl Memo {
-    /// An empty one that takes at most so much memory.
+    /// An empty cache that uses at most `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> Memo {
         Memo { words: Vec::new(), places: HashTable::new(), bytes_max, forgotten: 0 }
     }
-    /// How many configurations were forgotten for lack of memory. Forgetting costs time, never the verdict.
+    /// How many configurations were evicted for lack of memory. Eviction costs time but never changes the
+    /// verdict.
     #[cfg(test)]
     pub fn forgotten(&self) -> u64 {
         self.forgotten
     }
-    /// Remembers the configuration; true if it is new.
+    /// Records the configuration and returns whether it is new.
     pub fn visit(&mut self, taken: &Taken, state: State) -> bool {
         let hash = taken.hash ^ mix(u64::from(state.number()) | 1 << 40);
         let (window, open) = (taken.window(), &taken.open);
@@ -130,7 +135,7 @@ impl Memo {
         true
     }
 
-    /// Growing doubles, so that half of the limit is when to forget.
+    /// Clears the cache at half of the limit, because growing doubles the allocation.
     fn make_space(&mut self, words: usize) {
         let bytes = (self.words.len() + words) * 8 + self.places.len() * 2 * size_of::<usize>();
         if bytes * 2 > self.bytes_max && !self.places.is_empty() {

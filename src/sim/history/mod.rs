@@ -7,18 +7,18 @@
 //!
 //! This module never reads a clock; the caller supplies [`Limits`].
 
-// What is told.
+// Input and results.
 pub(crate) mod event;
 pub mod formats;
 pub(crate) mod recorder;
 pub mod verdict;
-// What it is held against.
+// The sequential specification.
 pub(crate) mod models;
 pub(crate) mod states;
-// How it is decided.
+// The search.
 pub(crate) mod memo;
 pub mod search;
-// What is shown.
+// Counterexamples.
 pub(crate) mod shrink;
 pub mod timeline;
 

@@ -1,7 +1,9 @@
-//! What an operation does to a key, and which answer it must give: the sequential specification that a history is held against.
+//! The sequential specification that a history is checked against: each operation's effect on a key, and its
+//! required reply.
 //!
-//! One machine knows all verbs, with the semantics of Redis; a [`Model`] says which verbs belong together and how an absent key
-//! reads. [`Machine::compile`] turns operations into [`Step`]s once, [`Machine::step`] is what the search calls millions of times.
+//! One state machine implements all verbs, with the semantics of Redis. A [`Model`] selects the allowed verbs
+//! and how an absent key reads. [`Machine::compile`] turns operations into [`Step`]s once, and the search
+//! then calls [`Machine::step`] millions of times.
 
 use super::event::{Literal, Operation, Verb};
 use super::states::{Field, State, States};
@@ -25,12 +27,12 @@ pub enum Model {
 impl Model {
     const NARROW: [Model; 4] = [Model::Register, Model::Counter, Model::Text, Model::Hash];
 
-    /// The narrowest model that has all these verbs.
+    /// The narrowest model that has the verbs of all these operations.
     pub(crate) fn guess(operations: &[Operation]) -> Model {
         let all = |model: &Model| operations.iter().all(|o| model.has(o.verb));
         Model::NARROW.into_iter().find(all).unwrap_or(Model::Any)
     }
-    /// True if the verb belongs to it.
+    /// Whether the model has this verb.
     pub(crate) fn has(self, verb: Verb) -> bool {
         match verb {
             Verb::Delete => true,
@@ -52,13 +54,13 @@ impl Model {
             Model::Any => "any",
         }
     }
-    /// The model of that name.
+    /// Parses a model's name.
     pub fn parse(name: &str) -> Option<Model> {
         Model::NARROW.into_iter().chain([Model::Any]).find(|model| model.name() == name)
     }
 }
 
-/// Why an operation cannot be held against the specification.
+/// Why an operation cannot be checked against the specification.
 #[derive(thiserror::Error, PartialEq, Eq, Debug)]
 pub enum InvalidOperation {
     /// The model has no such verb.
@@ -87,42 +89,42 @@ pub enum InvalidOperation {
     },
 }
 
-/// An operation as the machine takes it: arguments and answer as numbers. Equal steps have equal effects.
+/// A compiled operation, with its arguments and reply as numbers. Equal steps have equal effects.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
     /// A read that returns this state.
     Read(State),
     /// A write that leaves this state.
     Write(State),
-    /// Leaves `to` where `from` was; answers whether.
+    /// Replaces `from` with `to`, and returns whether it did.
     CompareAndSet {
         /// The state that the comparison expects.
         from: State,
         /// The state that is written if the comparison succeeds.
         to: State,
-        /// The answer, if known.
+        /// The reply, if known.
         done: Option<bool>,
     },
-    /// Grows by the text; answers the length.
+    /// Appends the string and returns the length.
     Append(Arc<str>, Option<u64>),
-    /// Grows by the number; answers the sum.
+    /// Adds the number and returns the sum.
     Add(i64, Option<i64>),
-    /// Leaves nothing; answers whether there was anything.
+    /// Deletes the key and returns whether it existed.
     Delete(Option<bool>),
-    /// Answers what the field holds.
+    /// Returns the field's value.
     FieldRead(Field, State),
-    /// Leaves the value in the field; answers whether the field is new.
+    /// Sets the field and returns whether it is new.
     FieldWrite(Field, State, Option<bool>),
-    /// Leaves no such field; answers whether there was one.
+    /// Deletes the field and returns whether it existed.
     FieldDelete(Field, Option<bool>),
-    /// The field grows by the number; answers the sum.
+    /// Adds the number to the field and returns the sum.
     FieldAdd(Field, i64, Option<i64>),
-    /// Answers all fields.
+    /// Returns all fields.
     FieldsRead(State),
 }
 
 impl Step {
-    /// True if no state in which it is possible is changed by it.
+    /// Whether the step changes no state in which it is possible.
     pub(crate) fn is_pure(&self) -> bool {
         match self {
             Step::Read(_) | Step::FieldRead(..) | Step::FieldsRead(_) => true,
@@ -133,12 +135,12 @@ impl Step {
     }
 }
 
-/// The specification of one key, with the states met so far.
+/// The specification of one key, with the states encountered so far.
 #[derive(Debug)]
 pub struct Machine {
     /// The states encountered so far.
     pub states: States,
-    /// What else an absent key reads as.
+    /// The value other than nil that an absent key may read as.
     also_absent: Option<State>,
 }
 
@@ -154,10 +156,10 @@ impl Machine {
         Machine { states, also_absent }
     }
 
-    /// The operation as a step; none if it says nothing (a read whose answer nobody knows).
+    /// Compiles an operation. `None` if it carries no information (a read with an unknown reply).
     pub(crate) fn compile(&mut self, operation: &Operation) -> Result<Option<Step>, InvalidOperation> {
         let arg = |place: usize| &operation.args[place];
-        // The answer of an operation without an end was never given, whatever the file says.
+        // An operation without an end got no reply, whatever the file says.
         let result = operation.result.as_ref().filter(|_| operation.end.is_some());
         let flag = || result.map(|r| flag(operation, r)).transpose();
         let number = || result.map(|r| integer(operation, "the result", r)).transpose();
@@ -204,7 +206,7 @@ impl Machine {
         Ok(self.states.field(&name))
     }
 
-    /// The state after the step, or none where the step could not have been answered so.
+    /// The state after the step, or `None` if the step's reply is impossible in `state`.
     pub(crate) fn step(&mut self, state: State, step: &Step) -> Option<State> {
         match step {
             Step::Read(value) => self.reads_as(state, *value).then_some(state),
@@ -215,7 +217,7 @@ impl Machine {
                 is_consistent.then_some(if fits { *to } else { state })
             }
             Step::Append(piece, length) => {
-                // Before the state is made: most wrong orders fail here.
+                // Check the length before building the state: most wrong orders fail here.
                 let grown = self.states.length(state)? + piece.len() as u64;
                 let is_consistent = length.is_none_or(|length| length == grown);
                 if is_consistent { self.states.append(state, piece) } else { None }
@@ -254,7 +256,8 @@ impl Machine {
     }
 
     fn reads_as(&self, state: State, value: State) -> bool {
-        // A hash is read by its fields only; a value is never a hash, so the comparison alone says no.
+        // A hash is read only through its fields. `value` is never a hash, so the comparison alone rejects
+        // one.
         state == value || (state == State::ABSENT && Some(value) == self.also_absent)
     }
 }
@@ -300,7 +303,7 @@ mod tests {
         Operation { client: 0, key: 0, verb, args, result, start: 0, end: Some(1), line: 7 }
     }
 
-    /// Runs operations one after another; says at which the specification disagrees with the answer.
+    /// Runs the operations in order, and returns the first whose reply the specification rejects.
     fn disagrees_at(model: Model, operations: &[Operation]) -> Option<usize> {
         let mut machine = Machine::new(model);
         let mut state = State::ABSENT;
@@ -337,7 +340,7 @@ mod tests {
             operation(Verb::Write, &["z"], None),
         ];
         assert_eq!(disagrees_at(Model::Any, &history), None);
-        // Each answer counts: falsified, the specification says so at that very operation.
+        // Every reply matters: if one is falsified, the specification rejects exactly that operation.
         for place in 0..history.len() - 1 {
             let mut forged = history.to_vec();
             forged[place].result = match &forged[place].result {
@@ -365,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_absent_key_reads_as_is_the_model() {
+    fn the_model_decides_what_an_absent_key_reads_as() {
         let read = |result| operation(Verb::Read, &[], Some(result));
         for (model, literal, fits) in [
             (Model::Counter, Literal::Integer(0), true),

@@ -1,8 +1,10 @@
-//! Writes a history while a load generator runs: [`Recorder`] holds the file, each thread has a [`HistoryWriter`] with a buffer of its own.
+//! Writes a history while a load generator runs. [`Recorder`] holds the file, and each thread has a
+//! [`HistoryWriter`] with its own buffer.
 //!
-//! A record is a line appended to the pen's buffer, without allocation; the file's lock is taken once in [`BUFFER_BYTES`]. Lines of
-//! different pens come in any order, for each carries its times, which the caller takes from one monotonic clock for all threads:
-//! `start` before the request is sent, `end` after the answer is read.
+//! A record is a line appended to the writer's buffer, without allocation. The file's lock is taken once per
+//! [`BUFFER_BYTES`]. Lines of different writers may come in any order, because each carries its times. The
+//! caller takes these from one monotonic clock for all threads: `start` before the request is sent, and `end`
+//! after the reply is read.
 
 use super::event::{Outcome, Verb};
 use super::formats::jsonl;
@@ -11,7 +13,7 @@ use quorate_core::base::lock;
 use std::io::{self, Write};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// A pen goes to the file when it holds so much.
+/// A writer flushes its buffer at this size.
 pub const BUFFER_BYTES: usize = 64 << 10;
 
 /// A value as it went over the wire.
@@ -21,7 +23,7 @@ pub enum WireValue<'a> {
     Nil,
     /// An integer.
     Integer(i64),
-    /// A text; each byte that is no UTF-8 becomes a character of its own (U+F780 to U+F7FF).
+    /// A string. Each byte that is invalid UTF-8 is mapped to its own character (U+F780 to U+F7FF).
     Text(&'a [u8]),
     /// The fields and values of a hash.
     Fields(&'a [(&'a [u8], &'a [u8])]),
@@ -30,21 +32,21 @@ pub enum WireValue<'a> {
 /// One operation that has ended, or that its client has given up.
 #[derive(Clone, Copy, Debug)]
 pub struct Record<'a> {
-    /// Who. Operations of one client may overlap (a pipeline).
+    /// The client's number. Operations of one client may overlap (a pipeline).
     pub client: u64,
     /// The key that the operation acts on.
     pub key: &'a [u8],
     /// The kind of operation.
     pub verb: Verb,
-    /// With what: as many as the verb takes.
+    /// The arguments, as many as the verb takes.
     pub args: &'a [WireValue<'a>],
     /// Answered, certainly without effect, or unknown (a time-out, a lost connection, `-INDETERMINATE`).
     pub outcome: Outcome,
-    /// The answer, where there is one and it says something.
+    /// The reply, if there is one and it carries information.
     pub result: Option<WireValue<'a>>,
-    /// Nanoseconds of the caller's clock.
+    /// The start time, in nanoseconds of the caller's clock.
     pub start: u64,
-    /// Not before `start`; of an unknown outcome, when it was given up.
+    /// The end time, not before `start`. For an unknown outcome, the time at which the client gave up.
     pub end: u64,
 }
 
@@ -68,23 +70,23 @@ impl std::fmt::Debug for Sink {
 }
 
 impl Recorder {
-    /// Begins a history; `model` is what it shall be held against, else the checker guesses.
+    /// Starts a history that is to be checked against `model`. Without one, the checker guesses.
     pub fn new(mut out: impl Write + Send + 'static, model: Option<Model>) -> io::Result<Recorder> {
         let model = model.map(|model| format!(",\"model\":\"{}\"", model.name())).unwrap_or_default();
         out.write_all(format!("{{\"format\":\"{}\"{model}}}\n", jsonl::NAME).as_bytes())?;
         let sink = Sink { out: Box::new(out), records: 0, error: None };
         Ok(Recorder { shared: Arc::new(Mutex::new(sink)) })
     }
-    /// A pen, for one thread.
+    /// Returns a writer for one thread.
     pub fn writer(&self) -> HistoryWriter {
-        // Room for a full buffer and one more line of usual length.
+        // Space for a full buffer and one more line of typical length.
         HistoryWriter {
             buffer: Vec::with_capacity(BUFFER_BYTES * 2),
             records: 0,
             shared: self.shared.clone(),
         }
     }
-    /// Ends the history, once all pens are dropped; says how many operations it has.
+    /// Finishes the history and returns its number of operations. All writers must have been dropped.
     pub fn finish(self) -> io::Result<u64> {
         let sink = Arc::into_inner(self.shared)
             .ok_or_else(|| io::Error::other("a Pen is still in use: drop every Pen before calling finish"))?;
@@ -95,7 +97,7 @@ impl Recorder {
     }
 }
 
-/// A thread's way to the file.
+/// One thread's buffered writer to the history file.
 #[derive(Debug)]
 pub struct HistoryWriter {
     buffer: Vec<u8>,
@@ -104,7 +106,7 @@ pub struct HistoryWriter {
 }
 
 impl HistoryWriter {
-    /// Writes an operation down. Errors of the file are told by [`Recorder::finish`].
+    /// Records an operation. [`Recorder::finish`] reports write errors.
     pub fn record(&mut self, record: &Record<'_>) {
         assert_eq!(record.args.len(), record.verb.arity(), "{:?}", record.verb);
         assert!(record.start <= record.end, "an operation ends after its start");
@@ -136,7 +138,7 @@ impl HistoryWriter {
         }
     }
 
-    /// Brings what is buffered to the file.
+    /// Writes the buffer to the file.
     pub(crate) fn flush(&mut self) {
         let mut sink: MutexGuard<'_, Sink> = lock(&self.shared);
         if sink.error.is_none() {
@@ -179,7 +181,7 @@ fn put(buffer: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
     buffer.write_fmt(text).expect("a vector takes what is written to it");
 }
 
-/// A JSON text. Different bytes give different texts, UTF-8 or not.
+/// Writes a JSON string. Different bytes give different strings, even if they are not UTF-8.
 fn put_text(buffer: &mut Vec<u8>, bytes: &[u8]) {
     buffer.push(b'"');
     for chunk in bytes.utf8_chunks() {
@@ -203,7 +205,7 @@ mod tests {
     use super::super::{Literal, Verdict, check, search::Unlimited};
     use super::*;
 
-    /// A file that the test keeps hold of.
+    /// An in-memory file that the test can read.
     #[derive(Clone, Default)]
     struct SharedBuffer(Arc<Mutex<Vec<u8>>>);
     impl Write for SharedBuffer {
@@ -284,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_of_the_file_and_a_pen_left_out_are_told() {
+    fn a_write_error_and_an_undropped_writer_are_reported() {
         struct Full(usize);
         impl Write for Full {
             fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {

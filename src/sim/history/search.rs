@@ -1,17 +1,22 @@
 //! The search for a linearization of one key's operations.
 //!
-//! J. Wing and C. Gong, "Testing and verifying concurrent objects", 1993, with the just-in-time undo list and the memory of
-//! configurations of G. Lowe, "Testing for linearizability", 2017. Depth first over a doubly linked list of starts and ends: an
-//! operation whose start is before the first end left in the list may take effect next; an end that is reached first is a dead end.
-//! The stack is a vector, as deep as there are operations.
+//! The algorithm is that of J. Wing and C. Gong, "Testing and verifying concurrent objects", 1993, with the
+//! just-in-time undo list and the configuration cache of G. Lowe, "Testing for linearizability", 2017. It
+//! searches depth first over a doubly linked list of starts and ends. An operation that starts before the
+//! first remaining end may take effect next, and reaching an end first is a dead end. The stack is a vector,
+//! as deep as there are operations.
 //!
-//! Five rules cut the search, none of which changes the verdict:
-//! 1. An operation that changes nothing (a read) and fits takes effect at once, without an alternative: whatever order comes
-//!    later without it stays an order with it in front.
-//! 2. An operation without an end does not take effect where it would change nothing: not taking it keeps it for later.
-//! 3. Of operations without an end and with equal effect, the one that started first goes first: they can be exchanged.
-//! 4. While texts only grow and the longest one read is still to be read, an append must continue towards it.
-//! 5. A configuration (what has taken effect, and the state) is explored once.
+//! Five rules prune the search without changing the verdict:
+//!
+//! 1. An operation that changes nothing (a read) and is consistent with the state takes effect at once, and
+//!    no alternative is tried: any valid order of the remaining operations stays valid with it in front.
+//! 2. An operation without an end does not take effect where it would change nothing: skipping it keeps it
+//!    available for later.
+//! 3. Among operations without an end and with equal effect, the one that started first goes first: they are
+//!    interchangeable.
+//! 4. If the key's string only grows and its longest read is still pending, an append must extend the string
+//!    towards that value.
+//! 5. Each configuration (the operations that have taken effect, and the state) is explored once.
 
 use super::memo::{Memo, Place, Taken, Undo};
 use super::models::{Machine, Step};
@@ -23,20 +28,20 @@ use std::sync::Arc;
 pub struct Item {
     /// The operation's effect on the key's state.
     pub step: Step,
-    /// When it may take effect first.
+    /// The earliest time at which it may take effect.
     pub start: u64,
-    /// When it must have taken effect; none if it need not.
+    /// The time by which it must have taken effect. `None` if it need not take effect.
     pub end: Option<u64>,
 }
 
 /// The result of a search.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Found {
-    /// There is an order.
+    /// A linearization exists.
     Order,
-    /// There is none. No order comes past the end of that item, and some order comes up to it.
+    /// No linearization exists. Some order reaches the end of the `blocked` item, but none gets past it.
     NoOrder {
-        /// Its place among the items.
+        /// An index into the items.
         blocked: u32,
     },
     /// The search was stopped.
@@ -45,17 +50,18 @@ pub(crate) enum Found {
 
 /// How far a search may go.
 pub trait Limits {
-    /// Called now and then with the steps since the last call and how much of the list some order has passed; false stops the search.
+    /// Called periodically with the steps since the last call and the fraction of the list that some order
+    /// has passed. Returning false stops the search.
     fn go_on(&mut self, steps: u64, passed: f64) -> bool;
-    /// Memory that one search may take for what it visited.
+    /// The memory that one search may use for visited configurations.
     fn memory(&self) -> usize;
-    /// A key with so many operations is judged.
+    /// Called when a key with this many operations has been checked.
     fn key_checked(&mut self, operations: usize) {
         let _ = operations;
     }
 }
 
-/// No limit but memory: for histories that are known to be small.
+/// Limits only memory. For histories that are known to be small.
 #[derive(Clone, Copy, Debug)]
 pub struct Unlimited;
 
@@ -72,10 +78,10 @@ impl Limits for Unlimited {
 pub(crate) const STEPS_BETWEEN: u64 = 4096;
 
 const NONE: u32 = u32::MAX;
-/// The list's head; the list ends where it comes back to it.
+/// The head of the circular list.
 const HEAD: u32 = 0;
 
-/// Looks for an order of all items with an end that begins in `first`.
+/// Searches for a linearization, from the state `first`, that includes all items with an end.
 pub(crate) fn find_order(
     machine: &mut Machine,
     items: &[Item],
@@ -88,7 +94,8 @@ pub(crate) fn find_order(
     found
 }
 
-/// All states in which an order of all items with an end can leave the key, sorted; none if stopped or if there are more than `most`.
+/// The sorted final states of all linearizations that include all items with an end. `None` if the search was
+/// stopped or there are more than `most`.
 pub(crate) fn last_states(
     machine: &mut Machine,
     items: &[Item],
@@ -108,7 +115,7 @@ pub(crate) fn last_states(
     matches!(found, Found::NoOrder { .. }).then_some(states)
 }
 
-/// What a step of the stack undoes.
+/// A stack frame, with what is needed to undo its step.
 struct Frame {
     item: u32,
     before: State,
@@ -117,7 +124,7 @@ struct Frame {
     pure: bool,
 }
 
-/// One run: the list, what has taken effect, and what was visited.
+/// The state of one search: the list, the linearized operations, and the visited configurations.
 struct Search {
     next: Vec<u32>,
     previous: Vec<u32>,
@@ -127,7 +134,7 @@ struct Search {
     /// `NONE` for items without an end.
     end_node: Vec<u32>,
     places: Vec<Place>,
-    /// For items without an end: the one before it with equal effect.
+    /// For each item without an end: the previous such item with equal effect.
     twins: Vec<u32>,
     pure: Vec<bool>,
     goal: Option<Goal>,
@@ -137,7 +144,7 @@ struct Search {
     state: State,
     /// Items with an end that have not taken effect.
     left: usize,
-    /// The last end that was a dead end.
+    /// The latest end at which the search was blocked.
     blocked: u32,
     steps: u64,
 }
@@ -192,7 +199,7 @@ impl Search {
         }
     }
 
-    /// Runs until `done` is content with a last state, or until there is nothing left to try.
+    /// Runs until `done` accepts a final state, or until nothing is left to try.
     fn run(
         &mut self,
         machine: &mut Machine,
@@ -200,7 +207,7 @@ impl Search {
         limits: &mut dyn Limits,
         mut done: impl FnMut(State) -> bool,
     ) -> Found {
-        // None: a configuration just reached, where rule 1 comes first.
+        // `None` means that a configuration was just reached, so rule 1 applies first.
         let mut cursor = None;
         loop {
             self.steps += 1;
@@ -249,7 +256,7 @@ impl Search {
         }
     }
 
-    /// Tells the steps that were not told yet; the search is over, so what the answer is does not matter.
+    /// Reports the remaining steps. The search is over, so the result is ignored.
     fn settle(&self, limits: &mut dyn Limits) {
         limits.go_on(self.steps % STEPS_BETWEEN, 1.0);
     }
@@ -260,7 +267,8 @@ impl Search {
         Found::NoOrder { blocked }
     }
 
-    /// Rule 1: an operation that may take effect now, fits, and changes nothing.
+    /// Rule 1: finds an operation that may take effect now, is consistent with the state, and changes
+    /// nothing.
     fn fitting_pure(&mut self, machine: &mut Machine, items: &[Item]) -> Option<u32> {
         let mut node = self.next[HEAD as usize];
         while node != HEAD {
@@ -314,7 +322,7 @@ impl Search {
     fn leads_on(&self, machine: &Machine, step: &Step) -> bool {
         match (&self.goal, step) {
             (Some(goal), Step::Append(piece, _)) if !self.taken.has(self.places[goal.item as usize]) => {
-                // A hash takes no append; the step will say so.
+                // An append to a hash is invalid, and the step will reject it.
                 let Some(length) = machine.states.length(self.state) else { return true };
                 let there = usize::try_from(length).ok().and_then(|at| goal.text.as_bytes().get(at..));
                 there.is_some_and(|rest| rest.starts_with(piece.as_bytes()))
@@ -341,7 +349,8 @@ impl Search {
         true
     }
 
-    /// Undoes steps until one has an alternative; where to look for it, or none if nothing is left.
+    /// Backtracks until a step has an alternative. Returns the list node at which to continue, or `None` if
+    /// the search is exhausted.
     fn step_back(&mut self) -> Option<u32> {
         while let Some(Frame { item, before, undo, pure }) = self.stack.pop() {
             self.taken.give_back(self.places[item as usize], undo);
@@ -365,7 +374,7 @@ impl Search {
         self.previous[next as usize] = previous;
     }
 
-    /// Nodes come back in the opposite order, so a node's own links still say where it belongs.
+    /// Nodes are relinked in reverse order of removal, so a node's own links are still valid.
     fn link_again(&mut self, node: u32) {
         let (previous, next) = (self.previous[node as usize], self.next[node as usize]);
         self.next[previous as usize] = node;
@@ -394,7 +403,7 @@ fn goal(items: &[Item], machine: &Machine) -> Option<Goal> {
     Some(Goal { item, text: machine.states.whole_text(value)?.into() })
 }
 
-/// For each open item the one before it (by start) whose step is equal.
+/// For each item without an end, the previous one (by start) with an equal step.
 fn twins(items: &[Item], open: &[u32]) -> Vec<u32> {
     let mut twins = vec![NONE; items.len()];
     let mut by_step = open.to_vec();

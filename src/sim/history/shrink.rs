@@ -1,14 +1,18 @@
-//! The smallest part of a failed key that still has no order.
+//! Shrinks a non-linearizable key to its core: a minimal set of operations that is still not linearizable.
 //!
-//! Leaving an operation out of a history may make it fail for another reason (a read of a value whose write is gone), so here
-//! history is only ever *weakened*: whatever had an order keeps it, hence a part that fails proves that the whole fails.
+//! Removing an operation may make a history fail for another reason (a read of a value whose write is gone).
+//! So the history is only *weakened*: every step keeps a linearizable history linearizable. A part that fails
+//! therefore proves that the whole fails.
 //!
-//! 1. What starts after the end that no order passes goes; what is under way there need not take effect.
-//! 2. What ends before a late moment is replaced by the states that it can leave; what is under way then need not take effect.
-//! 3. Reads are left out.
-//! 4. Changes are freed: they may take effect at any time or never.
+//! 1. Operations that start after the end that no order passes are removed. Those in progress at that time
+//!    need not take effect.
+//! 2. Operations that end before a late cut-off are replaced by the states that they can leave. Those in
+//!    progress at the cut-off need not take effect.
+//! 3. Reads are removed.
+//! 4. Writes are freed: they may take effect at any time or never.
 //!
-//! Weakening is monotone, so trying each operation once leaves a part of which nothing more can be left out or freed.
+//! Weakening is monotone, so trying each operation once leaves a part in which nothing more can be removed or
+//! freed.
 
 use super::models::Machine;
 use super::search::{Found, Item, Limits, find_order, last_states};
@@ -17,57 +21,58 @@ use super::timeline;
 use super::verdict::Budget;
 use quorate_core::base::Arrange;
 
-/// Steps for one attempt, for the states before a window, and for all together.
+/// Step limits: for one attempt, for finding the states before a window, and in total.
 const TRIAL_STEPS: u64 = 1 << 18;
 const STATES_STEPS: u64 = 1 << 21;
 const TOTAL_STEPS: u64 = 1 << 24;
-/// States before the window: more than a person wants to read.
+/// The maximum number of states before the window. More would be hard to read.
 const STATES_MAX: usize = 8;
-/// Moments at which to try to begin the window, each twice as far back as the one before.
+/// How many start times are tried for the window, each twice as far back as the one before.
 const WINDOWS_MAX: usize = 14;
 /// Bytes of a state that are shown.
 const SHOWN_BYTES_MAX: usize = 120;
 
-/// Why a key has no order, as small as it gets.
+/// A shrunk proof that a key is not linearizable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Counterexample {
     /// The key, as an index into the history's keys.
     pub key: u32,
-    /// What it can have held before the core.
+    /// The key's possible values before the core.
     pub before: Vec<String>,
-    /// Places of the operations that contradict each other, in the order of their starts.
+    /// The indices of the operations that contradict each other, in the order of their starts.
     pub core: Vec<u32>,
-    /// Changes that were granted to take effect at any time or never, and are therefore not part of the core.
+    /// Writes that were allowed to take effect at any time or never, and are therefore not part of the core.
     pub freed: Vec<u32>,
-    /// The moment at which the window begins; none if it begins with the history.
+    /// The start time of the window. `None` if it starts with the history.
     pub begins: Option<u64>,
-    /// The end that no order of the key's operations comes past: what ends later is not needed to see that.
+    /// The end time that no order of the key's operations gets past. Operations that end later are not needed
+    /// to show that.
     pub until: u64,
-    /// False if an attempt ended at its limit, so that something more might be left out.
+    /// False if an attempt reached its step limit, so that a smaller counterexample may exist.
     pub minimal: bool,
 }
 
-/// A problem that gets weaker.
+/// The state of the shrinker.
 struct Shrink<'a> {
     machine: &'a mut Machine,
     limits: &'a mut dyn Limits,
-    /// States that the key may begin in; it fails if it fails in each.
+    /// The key's possible initial states. A part fails only if it fails from each.
     first: Vec<State>,
     begins: Option<u64>,
     left: u64,
     minimal: bool,
 }
 
-/// What remains of one operation.
+/// An operation that remains, possibly weakened.
 #[derive(Clone, Debug)]
 struct Remnant {
-    /// Its place in the history.
+    /// Its index in the history.
     place: u32,
     item: Item,
     is_freed: bool,
 }
 
-/// Shrinks the items of a key that fails; `blocked` is what the search said.
+/// Shrinks the items of a non-linearizable key. `blocked` is the item at which the search was blocked.
 pub fn shrink(
     machine: &mut Machine,
     key: u32,
@@ -105,21 +110,22 @@ pub fn shrink(
     }
 }
 
-/// Rule 1 for that end.
+/// Applies rule 1 at the time `until`.
 fn cut(places: &[u32], items: &[Item], until: u64) -> Vec<Remnant> {
     let all = places.iter().zip(items).filter(|(_, item)| item.start <= until);
     let rest = all.map(|(place, item)| Remnant { place: *place, item: item.clone(), is_freed: false });
     rest.filter_map(|remnant| unless(remnant, |end| end > until)).collect()
 }
 
-/// The operation, which need not take effect if its end is such; none if it is a read, which then says nothing.
+/// Removes the operation's end if it satisfies `such`, so that the operation need not take effect. Returns
+/// `None` for a read without an end, which carries no information.
 fn unless(mut remnant: Remnant, such: impl Fn(u64) -> bool) -> Option<Remnant> {
     remnant.item.end = remnant.item.end.filter(|end| !such(*end));
     (remnant.item.end.is_some() || !remnant.item.step.is_pure()).then_some(remnant)
 }
 
 impl Shrink<'_> {
-    /// True if the part certainly has no order.
+    /// Whether the part is certainly not linearizable.
     fn fails(&mut self, rest: &[Remnant]) -> bool {
         let items: Vec<Item> = rest.iter().map(|r| r.item.clone()).collect();
         let first = self.first.clone();
@@ -136,8 +142,8 @@ impl Shrink<'_> {
         })
     }
 
-    /// Rule 1. The search may have seen the dead end before its time, by an answer given later (its rule 4): then the first end with
-    /// which the part fails is looked for.
+    /// Applies rule 1. Through its own rule 4, the search may have been blocked early because of a later
+    /// reply. In that case, this finds the first end at which the part fails.
     fn cut_short(&mut self, places: &[u32], items: &[Item], blocked: u32) -> (Vec<Remnant>, u64) {
         let until = items[blocked as usize].end.expect("only an end can be in the way");
         let rest = cut(places, items, until);
@@ -153,7 +159,7 @@ impl Shrink<'_> {
         (cut(places, items, until), until)
     }
 
-    /// Runs a search of so many items within the limits. Making its list counts too.
+    /// Runs a search over `items` items within the limits. Building its list counts as steps too.
     fn within<R>(
         &mut self,
         items: usize,
@@ -167,7 +173,7 @@ impl Shrink<'_> {
         result
     }
 
-    /// Rule 2: begins at the latest moment that leaves few states.
+    /// Applies rule 2: starts the window at the latest time that leaves few states.
     fn begin_late(&mut self, rest: &mut Vec<Remnant>) {
         let mut moments: Vec<u64> = rest.iter().filter_map(|r| r.item.end).collect();
         moments.arrange();
@@ -209,7 +215,8 @@ impl Shrink<'_> {
         });
     }
 
-    /// Tries `weaker` on ever smaller groups of the operations that `may` be weakened, and keeps what still fails.
+    /// Applies `weaker` to ever smaller groups of the operations that `may` selects, and keeps each weakening
+    /// after which the part still fails.
     fn weaken(
         &mut self,
         rest: &mut Vec<Remnant>,
@@ -244,7 +251,7 @@ impl Shrink<'_> {
     }
 }
 
-/// What remains of an operation after a moment: under way then, it may have taken effect before.
+/// What remains of an operation after `moment`. One that is in progress then may have taken effect before.
 fn after(remnant: &Remnant, moment: u64) -> Option<Remnant> {
     let is_over = remnant.item.end.is_some_and(|end| end <= moment);
     let was_begun = remnant.item.start <= moment;

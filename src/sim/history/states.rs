@@ -1,18 +1,18 @@
-//! The states that a key may be in, each stored once: equal states have equal numbers, so the search compares numbers.
+//! Interns the states of a key, so that the search compares them by index.
 //!
-//! A text is a rope (its predecessor and a piece), so that a thousand appends take linear space. Ropes are found by a fingerprint and
-//! then compared byte by byte, never trusted to the fingerprint.
+//! A string is a rope (its predecessor and a suffix), so a thousand appends take linear space. Ropes are
+//! looked up by fingerprint and then always compared byte by byte.
 
 use super::event::{Literal, Table, canonical_integer};
 use hashbrown::HashTable;
 use std::sync::Arc;
 
-/// A state of a key, as a place in [`States`].
+/// A state of a key, as an index into [`States`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct State(u32);
 
 impl State {
-    /// There is no such key; every key begins so.
+    /// The key does not exist. This is every key's initial state.
     pub(crate) const ABSENT: State = State(0);
     /// Returns the state's index in [`States`].
     pub(crate) fn number(self) -> u32 {
@@ -20,11 +20,11 @@ impl State {
     }
 }
 
-/// The name of a field, as a number.
+/// An interned field name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Field(u32);
 
-/// Texts of up to so many bytes may be numbers: `i64::MIN` has twenty.
+/// The maximum length of a string that may be an integer: `i64::MIN` has twenty bytes.
 const INTEGER_BYTES_MAX: u64 = 20;
 /// An odd base of the polynomial that is a rope's fingerprint.
 const BASE: u64 = 0x9E37_79B9_7F4A_7C15;
@@ -48,7 +48,7 @@ struct Rope {
     print: u64,
 }
 
-/// All states met so far.
+/// All states encountered so far.
 #[derive(Debug)]
 pub struct States {
     nodes: Vec<Node>,
@@ -71,7 +71,7 @@ impl Default for States {
 }
 
 impl States {
-    /// About how much memory they take.
+    /// Their approximate memory use.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
@@ -92,7 +92,8 @@ impl States {
         }
     }
 
-    /// A field holds no hash; what claims so is told apart from every value by its print.
+    /// A field cannot hold a hash. A nested hash is stored in its printed form, which distinguishes it from
+    /// other values.
     fn literal_flat(&mut self, literal: &Literal) -> State {
         match literal {
             Literal::Fields(_) => self.text(&literal.to_string()),
@@ -100,7 +101,7 @@ impl States {
         }
     }
 
-    /// The number of a field's name.
+    /// Interns a field name.
     pub(crate) fn field(&mut self, name: &str) -> Field {
         if let Some(field) = self.fields.get(name) {
             return *field;
@@ -112,12 +113,12 @@ impl States {
         field
     }
 
-    /// The state that is this number.
+    /// Interns an integer.
     pub(crate) fn integer(&mut self, number: i64) -> State {
         self.intern(Node::Integer(number))
     }
 
-    /// The number that a state is; an absent key counts from nothing.
+    /// The state's integer value. An absent key counts as 0.
     pub(crate) fn as_integer(&self, state: State) -> Option<i64> {
         match &self.nodes[state.0 as usize] {
             Node::Absent => Some(0),
@@ -126,7 +127,7 @@ impl States {
         }
     }
 
-    /// The state that is this text.
+    /// Interns a string.
     pub(crate) fn text(&mut self, text: &str) -> State {
         match canonical_integer(text) {
             Some(number) => self.integer(number),
@@ -134,7 +135,7 @@ impl States {
         }
     }
 
-    /// The text with a piece more; none for a hash.
+    /// The state after appending `piece`. `None` for a hash.
     pub(crate) fn append(&mut self, state: State, piece: &Arc<str>) -> Option<State> {
         match &self.nodes[state.0 as usize] {
             Node::Absent => Some(self.text(piece)),
@@ -148,7 +149,7 @@ impl States {
         }
     }
 
-    /// How many bytes a text has; none for a hash.
+    /// The string's length in bytes. `None` for a hash.
     pub(crate) fn length(&self, state: State) -> Option<u64> {
         match &self.nodes[state.0 as usize] {
             Node::Absent => Some(0),
@@ -158,7 +159,7 @@ impl States {
         }
     }
 
-    /// All of a text; none for a hash.
+    /// The whole string. `None` for a hash.
     pub(crate) fn whole_text(&self, state: State) -> Option<String> {
         match &self.nodes[state.0 as usize] {
             Node::Absent => Some(String::new()),
@@ -168,14 +169,15 @@ impl States {
         }
     }
 
-    /// The value of a field, absent if there is none; none if this is no hash.
+    /// The value of a field, which is absent if the field does not exist. `None` if the state is not a hash.
     pub(crate) fn field_of(&self, state: State, field: Field) -> Option<State> {
         let fields = self.fields_of(state)?;
         let found = fields.binary_search_by_key(&field, |pair| pair.0);
         Some(found.map_or(State::ABSENT, |place| fields[place].1))
     }
 
-    /// The hash with that field so; absent removes it. None if this is no hash.
+    /// The hash with the field set to `value`. An absent value removes the field. `None` if the state is not
+    /// a hash.
     pub(crate) fn with_field(&mut self, state: State, field: Field, value: State) -> Option<State> {
         let mut fields = self.fields_of(state)?.to_vec();
         match (fields.binary_search_by_key(&field, |pair| pair.0), value) {
@@ -201,7 +203,7 @@ impl States {
         }
     }
 
-    /// For people, cut off after about `bytes_max`.
+    /// Formats a state for display, truncated to about `bytes_max`.
     pub(crate) fn show(&self, state: State, bytes_max: usize) -> String {
         let scalar = |state: State| match &self.nodes[state.0 as usize] {
             Node::Integer(number) => number.to_string(),

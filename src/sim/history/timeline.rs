@@ -1,6 +1,8 @@
-//! The offending part of a history as one HTML page that needs nothing else: a lane a client, a bar an operation.
+//! Renders the counterexamples of a history as a self-contained HTML page, with a row per client and a bar
+//! per operation.
 //!
-//! Events are drawn at equal distances in their order, for order is what linearizability is about; the times stand in the bars' titles.
+//! Events are evenly spaced in their order, because only order matters for linearizability. The times appear
+//! in the bars' titles.
 
 use super::event::{History, Operation};
 use super::shrink::Counterexample;
@@ -9,12 +11,12 @@ use quick_xml::escape::escape;
 use quorate_core::base::{Arrange, SortedMap};
 use std::fmt::Write;
 
-/// Neighbours drawn beside a core.
+/// The maximum number of neighboring operations drawn with a core.
 const NEIGHBOURS_MAX: usize = 60;
-/// Characters of an operation shown in its bar; all of it is in the bar's title, up to `TITLE_MAX`.
+/// Characters of an operation shown in its bar. The bar's title has the full text, up to `TITLE_MAX`.
 const LABEL_MAX: usize = 40;
 const TITLE_MAX: usize = 2_000;
-/// Pixels: between two events, of a lane, and left of all.
+/// In pixels: the distance between two events, the height of a row, and the left margin.
 const EVENT_WIDTH: usize = 56;
 const ROW_HEIGHT: usize = 34;
 const MARGIN: usize = 96;
@@ -30,7 +32,7 @@ svg .window { stroke: var(--dim); stroke-dasharray: 2 4; } table { border-collap
 code, td { font-family: ui-monospace, monospace; font-size: 13px; overflow-wrap: anywhere; } .note { color: var(--dim); }
 ";
 
-/// The page for all offences of a report.
+/// The page for all counterexamples of a report.
 pub fn page(name: &str, history: &History, report: &Report) -> String {
     let mut html = String::from("<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">");
     let title = format!("{}: {}", escape(name), report.verdict.name());
@@ -46,36 +48,36 @@ pub fn page(name: &str, history: &History, report: &Report) -> String {
             report.undecided.len(),
         ),
     );
-    for offence in &report.offences {
-        section(&mut html, history, offence);
+    for counterexample in &report.offences {
+        section(&mut html, history, counterexample);
     }
     html + "</body></html>\n"
 }
 
-fn section(html: &mut String, history: &History, offence: &Counterexample) {
-    let key = &history.keys[offence.key as usize];
+fn section(html: &mut String, history: &History, counterexample: &Counterexample) {
+    let key = &history.keys[counterexample.key as usize];
     let named =
         if key.is_empty() { "The register".into() } else { format!("Key <code>{}</code>", escape(&**key)) };
-    let before = offence.before.iter().map(escape).collect::<Vec<_>>().join("</code> or <code>");
+    let before = counterexample.before.iter().map(escape).collect::<Vec<_>>().join("</code> or <code>");
     put(html, format_args!("<h2>{named}</h2><p>Its initial value is <code>{before}</code>. "));
     put(html, format_args!("No order of the outlined operations explains their results"));
-    if !offence.freed.is_empty() {
-        let count = offence.freed.len();
+    if !counterexample.freed.is_empty() {
+        let count = counterexample.freed.len();
         put(html, format_args!(", even if {count} other writes may take effect at any time or never"));
     }
     put(html, format_args!("."));
-    if !offence.minimal {
+    if !counterexample.minimal {
         put(html, format_args!(" <span class=\"note\">A smaller counterexample may exist.</span>"));
     }
     put(html, format_args!("</p><div class=\"scroll\">"));
-    draw(html, history, offence);
+    draw(html, history, counterexample);
     put(
         html,
         format_args!(
             "</div><table><tr><th>line</th><th>client</th><th>operation</th><th>from, to (ns)</th></tr>"
         ),
     );
-    for place in &offence.core {
+    for place in &counterexample.core {
         let operation = &history.operations[*place as usize];
         let Operation { line, client, start, end, .. } = operation;
         let end = end.map_or("never answered".into(), |end| end.to_string());
@@ -88,13 +90,13 @@ fn section(html: &mut String, history: &History, offence: &Counterexample) {
     put(html, format_args!("</table>"));
 }
 
-/// The core and what was under way around it, by start.
-fn drawn(history: &History, offence: &Counterexample) -> Vec<u32> {
-    let core = || offence.core.iter().map(|place| &history.operations[*place as usize]);
+/// The core and its neighboring operations, sorted by start.
+fn drawn(history: &History, counterexample: &Counterexample) -> Vec<u32> {
+    let core = || counterexample.core.iter().map(|place| &history.operations[*place as usize]);
     let from = core().map(|o| o.start).min().unwrap_or(0);
     let until = core().map(|o| o.end.unwrap_or(o.start)).max().unwrap_or(u64::MAX);
-    let is_core = |place: u32| offence.core.contains(&place);
-    let of_key = history.operations.iter().enumerate().filter(|(_, o)| o.key == offence.key);
+    let is_core = |place: u32| counterexample.core.contains(&place);
+    let of_key = history.operations.iter().enumerate().filter(|(_, o)| o.key == counterexample.key);
     let others = of_key.filter(|(place, o)| !is_core(*place as u32) && o.start <= until);
     // The nearest first: those that overlap, then those that ended last.
     let mut near: Vec<_> = others
@@ -103,13 +105,13 @@ fn drawn(history: &History, offence: &Counterexample) -> Vec<u32> {
     near.arrange_by_key(|(gap, start, _)| (*gap, std::cmp::Reverse(*start)));
     near.truncate(NEIGHBOURS_MAX);
     let mut all: Vec<u32> =
-        near.into_iter().map(|(_, _, place)| place).chain(offence.core.iter().copied()).collect();
+        near.into_iter().map(|(_, _, place)| place).chain(counterexample.core.iter().copied()).collect();
     all.arrange_by_key(|place| (history.operations[*place as usize].start, *place));
     all
 }
 
-fn draw(html: &mut String, history: &History, offence: &Counterexample) {
-    let places = drawn(history, offence);
+fn draw(html: &mut String, history: &History, counterexample: &Counterexample) {
+    let places = drawn(history, counterexample);
     let operations: Vec<&Operation> =
         places.iter().map(|place| &history.operations[*place as usize]).collect();
     let times = operations.iter().flat_map(|o| [Some((o.start, false)), o.end.map(|end| (end, true))]);
@@ -121,7 +123,7 @@ fn draw(html: &mut String, history: &History, offence: &Counterexample) {
     let rows = rows(&operations);
     let height = rows.iter().max().map_or(1, |row| row + 1) * ROW_HEIGHT;
     put(html, format_args!("<svg width=\"{width}\" height=\"{height}\" role=\"img\">"));
-    if let Some(begins) = offence.begins {
+    if let Some(begins) = counterexample.begins {
         let x = columns.range(..=(begins, true)).next_back().map_or(MARGIN, |(_, x)| *x) + EVENT_WIDTH / 2;
         put(html, format_args!("<line class=\"window\" x1=\"{x}\" x2=\"{x}\" y1=\"0\" y2=\"{height}\"/>"));
     }
@@ -129,7 +131,7 @@ fn draw(html: &mut String, history: &History, offence: &Counterexample) {
         let left = columns[&(operation.start, false)];
         let right = operation.end.map_or(width - 4, |end| columns[&(end, true)]);
         let y = row * ROW_HEIGHT;
-        let mut class = String::from(if offence.core.contains(place) { "bad" } else { "calm" });
+        let mut class = String::from(if counterexample.core.contains(place) { "bad" } else { "calm" });
         class += if operation.end.is_none() { " open" } else { "" };
         let end = operation.end.map_or("never answered".into(), |end| end.to_string());
         let text = operation.to_string();
@@ -156,7 +158,8 @@ fn draw(html: &mut String, history: &History, offence: &Counterexample) {
     put(html, format_args!("</svg>"));
 }
 
-/// A lane for each client, and more where its operations overlap (a pipeline, or an operation never answered).
+/// Assigns each client a row, and more rows where its operations overlap (a pipeline, or an unanswered
+/// operation).
 fn rows(operations: &[&Operation]) -> Vec<usize> {
     let mut of_client: SortedMap<u64, Vec<u64>> = SortedMap::new();
     let mut within = Vec::new();
@@ -180,7 +183,7 @@ fn rows(operations: &[&Operation]) -> Vec<usize> {
     operations.iter().zip(within).map(|(operation, row)| first[&operation.client] + row).collect()
 }
 
-/// The beginning and the end of a text that is too long: values that grow differ at their ends.
+/// Shortens a long text to its beginning and its end. The end is kept because appended values differ there.
 pub fn cut(text: &str, most: usize) -> String {
     let count = text.chars().count();
     if count <= most {
@@ -218,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn operations_of_one_client_that_overlap_get_lanes_of_their_own() {
+    fn overlapping_operations_of_one_client_get_separate_rows() {
         let text = r#"{"client":7,"op":"read","start":1}
             {"client":7,"op":"read","start":2,"end":3}
             {"client":7,"op":"read","start":4,"end":5}

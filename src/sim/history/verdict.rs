@@ -1,4 +1,4 @@
-//! The verdict on a whole history: key by key, small ones first, hard ones last.
+//! Checks a whole history key by key, small keys first and hard ones last.
 
 use super::event::{History, Operation};
 use super::models::{InvalidOperation, Machine, Model};
@@ -7,19 +7,20 @@ use super::shrink::{Counterexample, shrink};
 use super::states::State;
 use quorate_core::base::Arrange;
 
-/// Steps that every key gets before any gets more, so that one hard key does not keep the others from being judged.
+/// The steps that every key gets before any gets more, so that one hard key does not keep the others from
+/// being checked.
 const FIRST_STEPS: u64 = 1 << 20;
-/// Offending keys that are shrunk and shown; more of them say nothing new.
+/// The maximum number of failed keys that are shrunk and shown. More would add no information.
 const COUNTEREXAMPLES_MAX: usize = 5;
 
-/// What is known about linearizability.
+/// Whether a history is linearizable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// Every key has an order.
+    /// Every key is linearizable.
     Linearizable,
-    /// A key has none.
+    /// Some key is not linearizable.
     NotLinearizable,
-    /// The limits came first, and no key is known to have none.
+    /// The limits were reached before any violation was found.
     Undecided,
 }
 
@@ -34,18 +35,18 @@ impl Verdict {
     }
 }
 
-/// What the check of a history found.
+/// The result of checking a history.
 #[derive(Debug)]
 pub struct Report {
-    /// About all keys together.
+    /// The verdict for all keys together.
     pub verdict: Verdict,
-    /// What the history was held against.
+    /// The model that the history was checked against.
     pub model: Model,
-    /// Keys without an order.
+    /// Keys that are not linearizable.
     pub failed: Vec<u32>,
-    /// Keys about which nothing is known.
+    /// Keys without a verdict.
     pub undecided: Vec<u32>,
-    /// The core of the first few failed keys.
+    /// Counterexamples for the first few failed keys.
     pub offences: Vec<Counterexample>,
     /// Steps of all searches.
     pub steps: u64,
@@ -107,7 +108,7 @@ pub fn check_keys(
     Ok(report)
 }
 
-/// Judges one key, and shrinks it to its core if it fails.
+/// Checks one key, and shrinks it to a counterexample if it fails.
 fn check_key(
     history: &History,
     key: u32,
@@ -125,7 +126,7 @@ fn check_key(
     Ok(found)
 }
 
-/// The operations that say something, as items, with their places in the history.
+/// Compiles the operations that carry information. Returns their indices in the history, and the items.
 pub(super) fn compile(
     history: &History,
     part: &[u32],
@@ -142,12 +143,12 @@ pub(super) fn compile(
     Ok((places, items))
 }
 
-/// Limits within limits: a number of steps of one's own.
+/// A step budget within the outer limits.
 pub(super) struct Budget<'a> {
     pub outer: &'a mut dyn Limits,
     pub left: u64,
     pub used: u64,
-    /// Stopped because nothing was left, not by the outer limits.
+    /// Whether the budget ran out, as opposed to the outer limits.
     pub is_over: bool,
 }
 

@@ -1,4 +1,4 @@
-//! What a Paxos acceptor has made durable, for the checkers.
+//! Records a Paxos acceptor's durable promises and acceptances, for the checkers.
 
 use quorate_core::base::{Slot, SortedMap};
 use quorate_core::wire::paxos::{Ballot, Note};
@@ -14,7 +14,7 @@ pub(crate) struct AcceptorHistory {
 }
 
 impl AcceptorHistory {
-    /// A record has become durable.
+    /// Adds a record that has become durable.
     pub fn keep(&mut self, note: &Note) {
         match note {
             Note::Promised { ballot } => self.promised = self.promised.max(*ballot),

@@ -1,4 +1,5 @@
-//! A node's disk: one stream of records, and snapshots. Writes finish in any order; only a rising watermark is told.
+//! A simulated disk with one stream of records, and snapshots. Writes finish in any order, but the disk
+//! reports only a rising durability watermark.
 
 use super::acceptor_history::AcceptorHistory;
 use super::ranges;
@@ -11,7 +12,7 @@ use quorate_core::wire::pbft::{Note, Vote, digest};
 use quorate_core::wire::{Entry, Record};
 use std::collections::VecDeque;
 
-/// Records that were handed over in one burst.
+/// The records that were submitted in one turn.
 struct Write {
     last: Ticket,
     records: Vec<Record>,
@@ -27,15 +28,16 @@ pub(crate) struct Snapshot {
     pub bytes: Bytes,
 }
 
-/// A value can be read back, the newest of each slot.
-fn see_value(seen: &mut SortedMap<Slot, Entry>, record: &Record) {
+/// Makes the record's entry readable. The newest entry for a slot wins.
+fn make_readable(seen: &mut SortedMap<Slot, Entry>, record: &Record) {
     if let Some(entry) = registry::logged_entry(record) {
         seen.insert(entry.slot, entry.clone());
     }
 }
 
-/// All that the real log knows of a record. The common records avoid the cost of their encoding.
-fn kind_and_place(record: &Record) -> (RecordKind, Slot) {
+/// Returns the kind and slot of a record, which is all that the real log knows of it. Common records skip the
+/// cost of encoding.
+fn kind_and_slot(record: &Record) -> (RecordKind, Slot) {
     match record {
         Record::Entry { entry, .. } => (RecordKind::Entry, entry.slot),
         Record::Pbft { note, .. } if !matches!(note, Note::View { .. }) => (RecordKind::Note, note.place()),
@@ -46,7 +48,7 @@ fn kind_and_place(record: &Record) -> (RecordKind, Slot) {
     }
 }
 
-/// The slot of a floor or a marker, and whether it voids the log.
+/// Returns the slot of a compaction or marker record, and whether the record resets the log.
 fn compaction_of(record: &Record) -> Option<(Slot, bool)> {
     match record {
         Record::Compaction { slot, reset, .. } | Record::Marker { slot, reset, .. } => Some((*slot, *reset)),
@@ -54,12 +56,12 @@ fn compaction_of(record: &Record) -> Option<(Slot, bool)> {
     }
 }
 
-/// Drops what lies at or below a floor, or everything.
+/// Drops the entries at or below `slot`, or all entries if `reset` is set.
 fn raise<T>(log: &mut SortedMap<Slot, T>, slot: Slot, reset: bool) {
     *log = if reset { SortedMap::new() } else { log.split_off(&slot.next()) };
 }
 
-/// What survives a crash, and what is on its way to that.
+/// A node's durable state and its pending writes.
 #[derive(Default)]
 pub(crate) struct Disk {
     stored: Vec<Record>,
@@ -67,31 +69,32 @@ pub(crate) struct Disk {
     writes: VecDeque<Write>,
     /// The log as a fetch sees it, unfinished writes included.
     seen: SortedMap<Slot, Entry>,
-    /// The log as a restart would see it: terms are enough.
+    /// The log as a restart would see it. Only the terms are needed.
     held: SortedMap<Slot, Term>,
     /// A witness's newest durable marker.
     marker: Slot,
-    /// What a PBFT replica has durably said of each slot: view, digest, and whether it prepared.
+    /// A PBFT replica's durable votes by slot: view, digest, and whether it prepared.
     said: SortedMap<Slot, SortedSet<(View, Digest, bool)>>,
-    /// The bodies of values that it holds durably.
+    /// The body digests of the durably stored values, by slot.
     values: SortedMap<Slot, Vec<Digest>>,
-    /// The newest view that it has durably entered or asked for.
+    /// The newest view that the replica has durably entered or requested.
     view: View,
     /// The newest durable term and vote.
     vote: (Term, Option<NodeId>),
-    /// Oldest first. The newest two stay, and an older one for as long as pieces of it are asked for: else a follower that takes
-    /// longer to get one than this node to make two would never get any.
+    /// Oldest first. The newest two are kept, and an older one as long as its chunks are requested. Otherwise
+    /// a follower would never catch up if a transfer took longer than making two snapshots.
     snapshots: VecDeque<Snapshot>,
-    /// The older one that was asked for since the newest came.
+    /// The slot of the snapshot that was requested since the newest one was added.
     wanted: Option<Slot>,
     /// What a Paxos acceptor has made durable.
     pub(crate) acceptor: AcceptorHistory,
-    /// Proof that others lie.
+    /// Proofs that other nodes are Byzantine.
     pub proofs: Vec<Body>,
 }
 
 impl Disk {
-    /// Takes a burst's records. Gives back the name of the write, if there is anything to write.
+    /// Starts writing a turn's records. Returns the ticket that identifies the write, or `None` if there are
+    /// no records.
     pub fn write(&mut self, records: Vec<(Ticket, Record)>) -> Option<Ticket> {
         let last = records.last()?.0;
         let records: Vec<Record> = records.into_iter().map(|(_, record)| record).collect();
@@ -106,14 +109,14 @@ impl Disk {
                 Record::Compaction { slot, reset, .. } | Record::Marker { slot, reset, .. } => {
                     raise(&mut self.seen, *slot, *reset)
                 }
-                _ => see_value(&mut self.seen, record),
+                _ => make_readable(&mut self.seen, record),
             }
         }
         self.writes.push_back(Write { last, records, is_done: false });
         Some(last)
     }
 
-    /// A write has finished. Gives back the watermark, if it has risen.
+    /// Finishes a write. Returns the watermark if it has risen.
     pub fn finish(&mut self, write: Ticket) -> Option<Ticket> {
         let done = self.writes.iter_mut().find(|w| w.last == write)?;
         done.is_done = true;
@@ -133,24 +136,25 @@ impl Disk {
         }
     }
 
-    /// The number of slots above the floor that have a durable record. A log cannot free these.
+    /// Returns the number of slots above the compaction index that have a durable record. A log cannot free
+    /// these.
     pub(crate) fn live_slots(&self) -> usize {
         let compacted = self.stored.iter().rev().find_map(compaction_of).map(|(slot, _)| slot);
         self.held.len() + self.values.range(compacted.unwrap_or_default().next()..).count()
     }
 
-    /// Finishes everything that is under way.
+    /// Finishes all pending writes.
     pub fn finish_all(&mut self) -> Option<Ticket> {
         let names: Vec<Ticket> = self.writes.iter().map(|w| w.last).collect();
         names.into_iter().filter_map(|name| self.finish(name)).last()
     }
 
-    /// Number of records under way.
+    /// Returns the number of records that are not yet durable.
     pub fn unfinished(&self) -> usize {
         self.writes.iter().map(|w| w.records.len()).sum()
     }
 
-    /// Power is lost: of the records under way, the first `keep` survive.
+    /// Simulates a power loss. The first `keep` pending records survive.
     pub fn crash(&mut self, keep: usize) {
         let records: Vec<Record> = self.writes.drain(..).flat_map(|w| w.records).take(keep).collect();
         records.into_iter().for_each(|record| self.keep(record));
@@ -159,7 +163,7 @@ impl Disk {
             match record {
                 Record::Entry { entry, .. } if self.held.get(&entry.slot) != Some(&entry.term) => (),
                 Record::Compaction { slot, reset, .. } => raise(&mut seen, *slot, *reset),
-                _ => see_value(&mut seen, record),
+                _ => make_readable(&mut seen, record),
             }
         }
         self.seen = seen;
@@ -170,7 +174,7 @@ impl Disk {
         self.stored.clone()
     }
 
-    /// Drops what the newest floor and vote have made superfluous.
+    /// Drops the records that the newest compaction and vote records have made obsolete.
     pub fn compact(&mut self) {
         let compaction = self.stored.iter().rposition(|r| compaction_of(r).is_some());
         let Some((compaction, (slot, _))) =
@@ -179,7 +183,7 @@ impl Disk {
             return;
         };
         let reset = self.stored.iter().rposition(|r| compaction_of(r).is_some_and(|(_, reset)| reset));
-        let placed: Vec<_> = self.stored.iter().map(kind_and_place).collect();
+        let placed: Vec<_> = self.stored.iter().map(kind_and_slot).collect();
         let vote = placed.iter().rposition(|(kind, _)| matches!(kind, RecordKind::Vote | RecordKind::View));
         let mut is_live = placed.iter().enumerate().map(|(at, (kind, place))| match kind {
             RecordKind::Vote | RecordKind::View => Some(at) == vote,
@@ -215,13 +219,13 @@ impl Disk {
         self.snapshots.back()
     }
 
-    /// Where a restart begins.
+    /// Returns the position of the newest snapshot, from which a restart begins.
     pub fn mark(&self) -> Mark {
         let id = self.snapshots.back().map(|s| s.id).unwrap_or_default();
         Mark { slot: id.slot, term: id.term, stamp: id.stamp }
     }
 
-    /// A snapshot has become durable; an older one than is there is of no use.
+    /// Adds a durable snapshot, unless it is no newer than the newest one.
     pub fn keep_snapshot(&mut self, snapshot: Snapshot) {
         if self.snapshots.back().is_none_or(|newest| newest.id.slot < snapshot.id.slot) {
             self.snapshots.push_back(snapshot);
@@ -234,7 +238,7 @@ impl Disk {
         }
     }
 
-    /// A piece of the newest snapshot, or of the one asked for.
+    /// Reads a chunk of the snapshot at `slot`, or of the newest one if `slot` is `None`.
     pub fn chunk(&mut self, slot: Option<Slot>, offset: u64, bytes: usize) -> Fetched {
         let wanted = self.snapshots.iter().rev().find(|s| slot.is_none_or(|slot| s.id.slot == slot));
         let Some(Snapshot { id, bytes: whole }) = wanted.filter(|s| offset < s.bytes.len() as u64) else {
@@ -247,7 +251,7 @@ impl Disk {
         Fetched::Chunk { slot: id.slot, term: id.term, stamp: id.stamp, offset, total, body }
     }
 
-    /// A piece of the answer to a question for ranges of a snapshot, or for its outline.
+    /// Reads a chunk of the response to a request for a snapshot's ranges or its manifest.
     pub fn range_chunk(&mut self, slot: Slot, ranges: &[u8], offset: u64, bytes: usize) -> Fetched {
         let wanted = self.snapshots.iter().find(|s| s.id.slot == slot);
         let answer = wanted.and_then(|s| Some((s.id, ranges::answer(&s.bytes, ranges)?)));
@@ -274,12 +278,13 @@ impl Disk {
         if entries.is_empty() { Fetched::Gone } else { Fetched::Entries(entries) }
     }
 
-    /// Whether a restart would know that it accepted this, or that it prepared.
+    /// Whether a restart would find this vote as accepted, or as prepared if `prepared` is set.
     pub fn said(&self, view: View, vote: Vote, prepared: bool) -> bool {
         self.said.get(&vote.slot).is_some_and(|said| said.contains(&(view, vote.digest, prepared)))
     }
 
-    /// In which views a restart would know that it accepted which values at `slot`, or that they prepared.
+    /// Returns the views and digests that a restart would find as accepted at `slot`, or as prepared if
+    /// `prepared` is set.
     pub fn voted(&self, slot: Slot, prepared: bool) -> impl Iterator<Item = (View, Digest)> + '_ {
         let said = self.said.get(&slot).into_iter().flatten();
         said.filter(move |said| said.2 == prepared).map(|(view, digest, _)| (*view, *digest))

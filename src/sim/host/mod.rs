@@ -108,21 +108,21 @@ impl Common {
         }
     }
 
-    /// The membership of epoch 0 of a group with these members.
+    /// Returns the membership of epoch 0 for a group with these members.
     pub(crate) fn genesis(&self, nodes: NodeSet) -> Membership {
         self.dealt(self.undealt_genesis(nodes))
     }
 
     /// Adds threshold keys, if the protocol needs them.
     pub(crate) fn dealt(&self, membership: Membership) -> Membership {
-        // The drawn limits make the coins differ between runs.
+        // The options are drawn from the seed, so the common coins differ between runs.
         let seed = || Digest::of(format!("{} {:?}", membership.epoch, self.pbft).as_bytes()).0;
         let dealing =
             self.protocol.capabilities().dealt_keys.then(|| Dealing::modelled(&membership, &seed()));
         Membership { dealing, ..membership }
     }
 
-    /// Like `genesis`, without the cost of dealing.
+    /// Like `genesis`, without the cost of generating threshold keys.
     pub(crate) fn undealt_genesis(&self, nodes: NodeSet) -> Membership {
         if !self.protocol.capabilities().is_byzantine() {
             return Membership { members: nodes.iter().map(Member::bare).collect(), ..Membership::default() };
@@ -161,7 +161,7 @@ impl AsRef<Replica> for Host {
     }
 }
 
-/// What applying has brought about for this node's clients.
+/// A result of applying decided entries.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
     /// An entry has been applied.
@@ -173,16 +173,16 @@ pub(crate) enum Effect {
         /// The slot at which it was applied.
         slot: Slot,
     },
-    /// The core wanted the state's digest.
+    /// The core requested the digest of the state.
     Digested {
         /// The last slot applied to the digested state.
         slot: Slot,
         /// The digest of the state.
         digest: Digest,
-        /// The snapshot that is to be made.
+        /// The snapshot to save, if the core asked for one.
         keep: Option<Snapshot>,
     },
-    /// Reads of this node's clients are answered from the present state.
+    /// Reads of this node's clients are answered from the current state.
     Read {
         /// The id of the read request.
         id: u64,
@@ -190,7 +190,7 @@ pub(crate) enum Effect {
 }
 
 impl Host {
-    /// A node that has never run.
+    /// Creates and starts a node with an empty disk.
     pub fn new(index: usize, common: &Common, now: Instant, seed: u64) -> Host {
         let replica = Replica::new(index, GROUP_ONE, 0, members(common.nodes));
         let mut host = Host { shard: empty_shard(index, 0, 0, common), replica };
@@ -198,7 +198,7 @@ impl Host {
         host
     }
 
-    /// Begins a life with what the disk holds.
+    /// Starts a new incarnation from the contents of the disk.
     pub fn start(&mut self, common: &Common, now: Instant, seed: u64) {
         self.incarnation += 1;
         self.shard = empty_shard(self.index, 0, self.incarnation, common);
@@ -213,7 +213,7 @@ impl Host {
     pub fn engine(&self) -> &Engine {
         &self.shard.replica(GROUP_ONE).expect("the group is hosted").engine
     }
-    /// The protocol core, where it is known to be Raft.
+    /// Returns the core as Raft. Panics for other protocols.
     pub fn raft(&self) -> &Raft {
         match self.engine() {
             Engine::Raft(raft) => raft,
@@ -222,7 +222,7 @@ impl Host {
     }
 }
 
-/// The native client of a simulated group, where there is one.
+/// The id of the native client, in simulated groups that have one.
 pub const CLIENT: NodeId = NodeId(64);
 
 /// The signing keys of a simulated node.
@@ -230,8 +230,8 @@ pub fn keys(node: NodeId, nodes: usize) -> Keyring {
     Keyring::modelled(node, members(nodes)).with_modelled(OPERATOR).with_modelled(CLIENT)
 }
 
-/// An operator's batch by which these are to be the members, signed with its first key; of two, the one with the higher number is the
-/// later.
+/// Builds a reconfiguration batch for `membership`, signed with the operator's first key. A higher `number`
+/// marks a later request.
 pub fn reconfig(options: &pbft::Options, membership: Membership, number: u64) -> Batch {
     let (cluster, window, checkpoint_every) =
         (ClusterId::default(), options.window, options.checkpoint_every);
@@ -239,24 +239,24 @@ pub fn reconfig(options: &pbft::Options, membership: Membership, number: u64) ->
     signed_by(modelled_key(OPERATOR, 0), batch)
 }
 
-/// A batch signed with that key of its origin's.
+/// Signs a batch with `key`, which belongs to the batch's origin.
 pub fn signed_by(key: VerifyingKey, batch: Batch) -> Batch {
     let me = batch.origin.node;
     let keys = keys(me, 0).renewed(me, [(me, key)]);
     Batch { signature: keys.sign(&signed_batch(GROUP_ONE, &batch)), ..batch }
 }
 
-/// A simulated member with its key of that number.
+/// Returns a simulated member with the given generation of its key.
 pub fn member(id: NodeId, generation: u8) -> Member {
     Member::modelled(id, modelled_key(id, generation))
 }
 
-/// The native client with its key of that number.
+/// Returns the native client with the given generation of its key.
 pub fn client(generation: u8) -> NativeClient {
     NativeClient { id: CLIENT, key: PublicKey([CLIENT.0; 32]), signing_key: modelled_key(CLIENT, generation) }
 }
 
-/// What a simulated PBFT replica is made of.
+/// Returns the setup of a simulated PBFT replica.
 pub(crate) fn pbft_setup(me: NodeId, boot: u64, common: &Common) -> pbft::Setup {
     let members = members(common.nodes);
     pbft::Setup {

@@ -1,5 +1,6 @@
-//! Transfer by ranges as the simulated keeper does it: a state's bytes are cut into small ranges, its outline is their digests, and its
-//! digest is the outline's. What is checked where, and what is asked of whom after a lie, is as in the real one (`keyspace::transfer`).
+//! Simulates state transfer by ranges. A state's bytes are cut into small ranges. Its manifest lists their
+//! digests, and the digest of the state is that of the manifest. Verification and the recovery from a forged
+//! response follow the real transfer (`keyspace::transfer`).
 
 use super::disk::Snapshot;
 use crate::machine::Machine;
@@ -7,10 +8,10 @@ use bytes::Bytes;
 use quorate_core::base::{Body, Digest, SortedMap};
 use quorate_core::wire::hop::{Certified, SnapshotId};
 
-/// Bytes of a range.
+/// The size of a range in bytes.
 const RANGE: usize = 64;
-/// Most ranges of one question: few, so that there are several.
-const ASKED_MAX: usize = 4;
+/// The maximum number of ranges in one request. It is small, so that a transfer takes several requests.
+const REQUEST_RANGES_MAX: usize = 4;
 
 fn ranges(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     bytes.chunks(RANGE)
@@ -22,7 +23,8 @@ fn manifest(bytes: &[u8]) -> Vec<u8> {
 pub fn digest(bytes: &[u8]) -> Digest {
     Digest::of(&manifest(bytes))
 }
-/// The whole answer to a question for ranges, or for the outline. `None` when there is no such range.
+/// Returns the whole response to a request for ranges, or the manifest if `wanted` is empty. Returns `None`
+/// if a range does not exist.
 pub fn answer(bytes: &[u8], wanted: &[u8]) -> Option<Vec<u8>> {
     if wanted.is_empty() {
         return Some(manifest(bytes));
@@ -37,32 +39,32 @@ pub fn answer(bytes: &[u8], wanted: &[u8]) -> Option<Vec<u8>> {
     Some(whole)
 }
 
-/// What a piece has brought.
+/// The result of receiving a chunk.
 pub(crate) enum ChunkResult {
-    /// More is on its way, or it was late.
+    /// More chunks are needed, or this one was stale.
     Nothing,
-    /// These ranges are wanted next.
+    /// These ranges must be requested next.
     Wanted(Body),
-    /// It is not what was certified.
+    /// The data does not match the certified digest.
     Poisoned,
-    /// The state is whole.
+    /// The state is complete.
     Whole(Snapshot),
 }
 
-/// A certified state on its way in.
+/// A certified state that is being received.
 #[derive(Default)]
-pub struct Gathered {
+pub struct IncomingState {
     of: Option<(SnapshotId, Digest)>,
-    /// The answer that is coming, and to which question.
+    /// The partial response, and the request that it answers.
     coming: Vec<u8>,
     question: Body,
-    /// Digests, once they are certified, and the ranges that have come.
+    /// The range digests once they are verified, and the ranges received so far.
     manifest: Option<Vec<Digest>>,
     come: SortedMap<u32, Bytes>,
 }
 
-impl Gathered {
-    /// Takes a piece; `own` is the own newest snapshot.
+impl IncomingState {
+    /// Handles a chunk. `own` is this node's newest snapshot.
     pub fn take(
         &mut self,
         id: SnapshotId,
@@ -71,10 +73,10 @@ impl Gathered {
         own: &[u8],
     ) -> ChunkResult {
         if self.of != Some((id, certified.digest)) {
-            *self = Gathered { of: Some((id, certified.digest)), ..Gathered::default() };
+            *self = IncomingState { of: Some((id, certified.digest)), ..IncomingState::default() };
         }
         if offset == 0 && certified.ranges.is_empty() && self.manifest.is_some() {
-            // Another source: it goes on where it stood.
+            // The source has changed. Continue with the missing ranges.
             return self.next();
         }
         if offset == 0 {
@@ -132,14 +134,14 @@ impl Gathered {
     fn next(&mut self) -> ChunkResult {
         let Some(manifest) = &self.manifest else { return ChunkResult::Nothing };
         let missing = (0..manifest.len() as u32).filter(|number| !self.come.contains_key(number));
-        let wanted: Vec<u8> = missing.take(ASKED_MAX).flat_map(u32::to_le_bytes).collect();
+        let wanted: Vec<u8> = missing.take(REQUEST_RANGES_MAX).flat_map(u32::to_le_bytes).collect();
         if !wanted.is_empty() {
             return ChunkResult::Wanted(Body::new(wanted.into()));
         }
         let bytes: Vec<u8> = self.come.values().flatten().copied().collect();
         let Some((id, _)) = self.of.take() else { return ChunkResult::Nothing };
-        *self = Gathered::default();
-        // What a piece says beside its bytes nobody has certified. The real one compares it with the state's header.
+        *self = IncomingState::default();
+        // A chunk's metadata is not certified. The real transfer compares it with the state's header.
         if Machine::load(&bytes).id(id.group) != id {
             return ChunkResult::Poisoned;
         }

@@ -1,7 +1,7 @@
 //! [`Replica`]: what a simulated node keeps for one group outside its shard: a disk, a state machine, and the queues between them.
 
 use super::disk::{Disk, Snapshot};
-use super::ranges::{self, ChunkResult, Gathered};
+use super::ranges::{self, ChunkResult, IncomingState};
 use super::{CLIENT, Common, Effect, pbft_setup};
 use crate::machine::Machine;
 use crate::options::ProtocolName;
@@ -34,23 +34,23 @@ pub(crate) struct Replica {
     /// Decided, not yet applied.
     pub decided: VecDeque<Decided>,
     pub(crate) group: GroupId,
-    /// For a node that joined a running group: the state that its first epoch begins with, and that epoch's members.
+    /// For a node that joined a running group: the base state and the members of its first epoch.
     pub(crate) joined: Option<(Vote, Membership)>,
     /// The position of the member that should lead, in a run with several groups.
     pub(crate) leader_offset: Option<usize>,
-    /// Whether its core has the limits of a real node, and not the small ones that a run needs to reach them.
+    /// Whether the core uses a real node's limits instead of the small ones that a short run can reach.
     pub(crate) has_node_limits: bool,
     shard: u8,
     /// The group's initial members.
     pub(crate) members: NodeSet,
     /// The generation of its member id in a Raft group.
     pub(crate) generation: u32,
-    /// Reads that wait for a slot: the demand's id and the slot.
+    /// Reads that wait for a slot to be applied: the request id and the slot.
     reads: Vec<(u64, Slot)>,
-    /// A leader's snapshot, as far as it has come.
+    /// The part of a leader's snapshot received so far.
     staging: Option<(SnapshotId, Vec<u8>)>,
-    /// A certified state, as far as it has come.
-    gathered: Gathered,
+    /// The part of a certified state received so far.
+    incoming: IncomingState,
 }
 
 impl AsRef<Replica> for Replica {
@@ -78,7 +78,7 @@ impl Replica {
             generation: 0,
             reads: Vec::new(),
             staging: None,
-            gathered: Gathered::default(),
+            incoming: IncomingState::default(),
         }
     }
 
@@ -153,25 +153,25 @@ impl Replica {
         setup
     }
 
-    /// Ends a life. Of the records under way `keep` survive.
+    /// Ends the incarnation. The first `keep` pending records survive.
     pub fn crash(&mut self, keep: usize) {
         self.is_up = false;
         self.disk.crash(keep);
         self.decided.clear();
         self.reads.clear();
         self.staging = None;
-        self.gathered = Gathered::default();
+        self.incoming = IncomingState::default();
     }
 
     /// Returns the node's id, which is its index plus one.
     pub fn id(&self) -> NodeId {
         NodeId(self.index as u8 + 1)
     }
-    /// Names its front in this life.
+    /// Returns the origin that identifies the node's front end in this incarnation.
     pub fn origin(&self) -> Origin {
         Origin { node: self.id(), lane: self.shard, boot: self.incarnation }
     }
-    /// Where it stands, for people.
+    /// Describes the replica's state for error messages.
     pub(crate) fn describe_with(&self, engine: &Engine) -> String {
         let (id, applied) = (self.id(), self.machine.applied);
         match engine {
@@ -194,12 +194,12 @@ impl Replica {
         }
     }
 
-    /// Applies at most `count` of what is decided.
+    /// Applies at most `count` decided items.
     pub fn apply(&mut self, count: usize) -> Vec<Effect> {
         let mut effects = Vec::new();
         for _ in 0..count {
             match self.decided.pop_front() {
-                // A leader's snapshot may have brought it already.
+                // An installed snapshot may already cover the entry.
                 Some(Decided::Commit { entry, .. }) if self.machine.applied < entry.slot => {
                     let verdict = self.machine.apply(&entry);
                     effects.push(Effect::Applied(entry.slot));
@@ -217,7 +217,7 @@ impl Replica {
                         keep: keep.then_some(Snapshot { id, bytes }),
                     });
                 }
-                // A state that came whole has gone past it.
+                // An installed snapshot has already passed this slot.
                 Some(Decided::Digest { .. }) => (),
                 Some(Decided::Commit { .. } | Decided::Ask { .. } | Decided::Again { .. }) | None => (),
             }
@@ -234,7 +234,7 @@ impl Replica {
         self.reads.extract_if(.., |_| is_finished).map(|(id, _)| id).collect()
     }
 
-    /// A piece of a leader's snapshot: gives back the snapshot when it is whole.
+    /// Adds a chunk of a leader's snapshot. Returns the snapshot once it is complete.
     pub fn stage(&mut self, id: SnapshotId, offset: u64, total: u64, body: &[u8]) -> Option<Snapshot> {
         if offset == 0 {
             self.staging = Some((id, Vec::new()));
@@ -245,13 +245,13 @@ impl Replica {
         (bytes.len() as u64 == total).then(|| Snapshot { id, bytes: std::mem::take(bytes).into() })
     }
 
-    /// A piece of a certified state.
+    /// Adds a chunk of a certified state.
     pub fn gather(&mut self, id: SnapshotId, chunk: (u64, u64, &[u8]), certified: &Certified) -> ChunkResult {
         let own = self.disk.snapshot().map_or_else(Bytes::new, |snapshot| snapshot.bytes.clone());
-        self.gathered.take(id, chunk, certified, &own)
+        self.incoming.take(id, chunk, certified, &own)
     }
 
-    /// A leader's snapshot is durable: it becomes the state if it is newer.
+    /// Stores a leader's snapshot, and loads it into the state machine if it is newer.
     pub fn install(&mut self, snapshot: &Snapshot) {
         self.disk.keep_snapshot(snapshot.clone());
         if self.machine.applied < snapshot.id.slot {

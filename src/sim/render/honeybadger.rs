@@ -4,7 +4,7 @@ use quorate_consensus::honeybadger;
 use quorate_core::base::Body;
 use quorate_core::wire::honeybadger::{Message, Note};
 
-/// The rest of a step is shards and shares.
+/// Truncates a step, whose remainder is only erasure-coded shards and threshold shares.
 const STEP_CHARS_MAX: usize = 120;
 
 fn step_text(payload: &Body) -> String {

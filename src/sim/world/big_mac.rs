@@ -1,5 +1,6 @@
-//! A native client that vouches by tags which hold for some replicas only, and says the same signed when it likes: the big-MAC attack
-//! (`protocol::pbft::tags`). Nobody answers it, and it asks for nothing any more once the world heals.
+//! Simulates the big-MAC attack (`protocol::pbft::tags`). A Byzantine native client sends batches whose MACs
+//! are valid for only some replicas, and sometimes sends the same batch signed. It gets no replies, and stops
+//! once healing begins.
 
 use super::World;
 use super::group::FIRST;
@@ -13,8 +14,8 @@ use quorate_core::wire::pbft::signed_batch;
 use quorate_core::wire::{Batch, Message};
 
 impl World {
-    /// It says its newest batch again, or the next one, to some of the nodes.
-    pub(super) fn say_big_mac(&mut self) {
+    /// Sends the client's newest batch again, or its next batch, to a random subset of the nodes.
+    pub(super) fn send_big_mac(&mut self) {
         let (count, dice) = (self.nodes.len(), &mut self.dice.harm);
         self.big_macs += u64::from(self.big_macs == 0 || dice.chance(2, 3));
         let (is_signed, convinced, recipients) =

@@ -1,4 +1,4 @@
-//! What an adversary makes of a run: which words leave, and whose.
+//! Routes messages through the adversary, which can delay or drop them and controls the Byzantine nodes.
 
 use super::group::{FIRST, Place};
 use super::node::{id_of, index_of};
@@ -17,15 +17,16 @@ use std::time::Duration;
 const ACCUSATION: &str = "no-correct-node-is-accused";
 
 impl World {
-    /// From now on somebody sees all messages of group 1. A node that it corrupts stays correct in the other groups.
-    pub(super) fn face(&mut self, adversary: Box<dyn Adversary>) {
+    /// Installs an adversary that sees all messages of group 1. A node that it corrupts stays correct in the
+    /// other groups.
+    pub(super) fn install_adversary(&mut self, adversary: Box<dyn Adversary>) {
         let group = &mut self.groups[FIRST];
         group.corrupted = adversary.corrupted();
         group.checks.corrupt(group.corrupted);
         group.adversary = Some(adversary);
     }
 
-    /// The replicas of group 1 of which something is demanded.
+    /// Iterates over the correct replicas of group 1.
     pub(super) fn correct(&self) -> impl Iterator<Item = Place> + use<> {
         self.places(FIRST, !(self.groups[FIRST].corrupted.0 >> 1))
     }
@@ -34,7 +35,7 @@ impl World {
         self.groups[place.group].corrupted.contains(id_of(place.node))
     }
 
-    /// A correct node accuses another of a misdeed: a liar, or something is wrong with the accuser.
+    /// Records that a correct node reports a protocol violation. The accused node must be Byzantine.
     pub(super) fn accuse(&mut self, place: Place, Fault { peer, kind, .. }: &Fault) {
         let is_byzantine = self.groups[place.group].corrupted.contains(*peer);
         hold!(ACCUSATION, is_byzantine, "node {} accuses {peer} of {kind:?}", place.node + 1);
@@ -42,9 +43,9 @@ impl World {
         self.saw(Reached::Accused);
     }
 
-    /// A message leaves its node.
+    /// Sends a message, through the group's adversary if there is one.
     pub(super) fn leave(&mut self, place: Place, to: NodeId, mut message: Message) {
-        name_awaited(&mut message);
+        randomize_awaited(&mut message);
         let (from, corrupted) = (id_of(place.node), self.groups[place.group].corrupted);
         let Some(mut adversary) = self.groups[place.group].adversary.take() else {
             return self.transmit(place, to, message, None);
@@ -53,7 +54,7 @@ impl World {
         if corrupted.contains(from) {
             let wanted = Outbound { from, to, message, after: Duration::ZERO };
             adversary.instead(self.now, wanted.clone(), &mut sends);
-            let is_faulty = !is_as_wanted(&wanted, &sends, self.swarm.common.nodes);
+            let is_faulty = !is_as_intended(&wanted, &sends, self.swarm.common.nodes);
             self.groups[place.group].checks.coverage.saw_times(Reached::FaultyAction, is_faulty.into());
         } else {
             let mut fate = match corrupted.contains(to) {
@@ -105,7 +106,7 @@ impl World {
         }
     }
 
-    /// A corrupted node says something. Among themselves they need no network.
+    /// Sends a message from a Byzantine node. Messages to itself are skipped.
     fn say(&mut self, group: usize, Outbound { from, to, message, after }: Outbound) {
         assert!(
             self.groups[group].corrupted.contains(from),
@@ -118,17 +119,18 @@ impl World {
     }
 }
 
-/// Whose replies the client of every second batch waits for: nobody vouches for that, so it may be anybody's.
-fn name_awaited(message: &mut Message) {
+/// Randomizes, for every second batch, the replicas whose replies the client awaits. That field is not
+/// authenticated, so it may hold any value.
+fn randomize_awaited(message: &mut Message) {
     let Message::Pbft(pbft::Message::PrePrepare { proposals, .. }) = message else { return };
     for proposal in proposals.iter_mut().filter(|proposal| proposal.entry.sequence.is_multiple_of(2)) {
         proposal.awaited = NodeSet(Prng::from_seed(proposal.entry.slot.0).next_u64());
     }
 }
 
-/// Whether a corrupted node says what its replica wanted to say. Votes that a collector would pass on it tells each of the others itself,
-/// which is no lie.
-fn is_as_wanted(wanted: &Outbound, sends: &[Outbound], nodes: usize) -> bool {
+/// Whether a Byzantine node sends what its core intended. Sending votes directly to all other nodes instead
+/// of through a collector does not count as a faulty action.
+fn is_as_intended(wanted: &Outbound, sends: &[Outbound], nodes: usize) -> bool {
     let Message::Pbft(pbft::Message::MacVotes(mac_votes)) = &wanted.message else {
         return sends == std::slice::from_ref(wanted);
     };

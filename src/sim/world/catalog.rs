@@ -16,7 +16,7 @@ use quorate_catalog::shard_of;
 use quorate_core::base::{Body, GROUP_ONE, GroupId, Instant, NodeSet, Prng};
 use std::time::Duration;
 
-/// The most groups at one time, and in a whole run.
+/// The maximum number of groups at one time, and in a whole run.
 const LIVE_MAX: usize = 6;
 const GROUPS_MAX: usize = 24;
 /// Logs are short, so that a history outgrows the bound on the WAL although several groups share the events of a run.

@@ -1,4 +1,4 @@
-//! What is asked of the nodes, and what becomes of it.
+//! Generates client requests, applies decided entries and checks the replies.
 
 use super::group::{FIRST, Group, Place};
 use super::node::id_of;
@@ -13,15 +13,15 @@ use quorate_core::base::{Body, Digest, Instant, NodeId, Slot};
 use quorate_core::wire::hop::{Answer, Demand, Digested, Failure};
 use std::collections::BTreeMap;
 
-/// Bytes of a write.
+/// The size of a write in bytes.
 const VALUE_BYTES: u64 = 16;
 
-/// What a node's front keeps of one life.
+/// The state of a node's front end during one incarnation.
 #[derive(Default)]
 pub struct FrontEnd {
     sequence: u64,
     read: u64,
-    /// What clients wait for, and what had been shown when they asked.
+    /// The pending writes, each with the highest slot that clients had observed when it was sent.
     pub writes: BTreeMap<u64, Slot>,
     /// The same as `writes`, for pending reads.
     pub reads: BTreeMap<u64, Slot>,
@@ -32,11 +32,11 @@ pub struct FrontEnd {
 }
 
 impl FrontEnd {
-    /// A leader's snapshot brought what batches up to `last` did, without their replies.
+    /// Forgets the writes up to `last`, which took effect through a leader's snapshot and get no replies.
     pub fn superseded(&mut self, last: u64) {
         self.writes = self.writes.split_off(&(last + 1));
     }
-    /// Whether clients wait for anything.
+    /// Whether no request is pending.
     pub fn is_quiet(&self) -> bool {
         self.writes.is_empty() && self.reads.is_empty()
     }
@@ -49,7 +49,7 @@ impl World {
         all.filter(|place| 0 < self.store(*place).front_end.written).map(|place| id_of(place.node))
     }
 
-    /// Perhaps a client wants something now.
+    /// Sends a random client request, with the run's request probability.
     pub(super) fn want(&mut self) {
         let dice = &mut self.dice.clients;
         if !dice.chance(self.swarm.request_per_mille, 1000) {
@@ -70,7 +70,7 @@ impl World {
         }
     }
 
-    /// A client of a node asks, if the node takes demands now. True if it does.
+    /// Sends a client request to a node. Returns false if the node cannot accept one now.
     pub(super) fn send_request(&mut self, place: Place, is_read: bool) -> bool {
         let (node, group) = (&self.nodes[place.node], &self.groups[place.group]);
         let (hosted, id) = (&node.shards[place.shard], group.id);
@@ -104,7 +104,8 @@ impl World {
         true
     }
 
-    /// The store takes some of what is decided, and answers. It finishes what was decided before its group was dropped.
+    /// Applies some decided entries and replies to clients. The store finishes the entries decided before its
+    /// group was dropped.
     pub(super) fn apply(&mut self, place: Place) {
         let count = 1 + self.dice.times.below(20) as usize;
         let effects = self.replica_mut(place).apply(count);
@@ -120,7 +121,7 @@ impl World {
                     checks.applied(host, slot);
                 }
                 Effect::Applied(_) => (),
-                // What a liar tells its own clients is nobody's promise.
+                // Nothing is guaranteed to the clients of a Byzantine node.
                 Effect::Written { sequence, .. } if !is_correct => drop(front_end.writes.remove(&sequence)),
                 Effect::Read { id } if !is_correct => drop(front_end.reads.remove(&id)),
                 Effect::Written { sequence, slot } => {
@@ -169,12 +170,13 @@ impl World {
         }
     }
 
-    /// The store tells the digests that the core wanted.
+    /// Reports the requested digests to the core, and starts the snapshots that it asked for.
     fn digested(&mut self, place: Place, digests: Vec<(Slot, Digest, Option<Snapshot>)>) {
         let (now, group) = (self.local(place.node), self.replica(place).group);
         for (slot, digest, keep) in digests {
             self.shard_mut(place).digested(now, Digested { group, slot, digest });
-            // What newcomers begin with is made whatever else is being saved.
+            // New members start from the snapshot that ends an epoch, so it is made even while another one is
+            // being saved.
             let ends_epoch =
                 self.replica(place).machine.members.now().is_some_and(|(since, _)| *since == slot);
             if let Some(snapshot) = keep.filter(|_| ends_epoch || !self.store(place).is_snapshotting) {
@@ -187,7 +189,7 @@ impl World {
         }
     }
 
-    /// Whether the store has applied enough beside a snapshot in the making.
+    /// Whether the store has applied as much as it may while a snapshot is being saved.
     pub(super) fn waits_for_snapshot(&self, place: Place) -> bool {
         let (store, applied) = (self.store(place), self.replica(place).machine.applied);
         let bytes = VALUE_BYTES * applied.0.saturating_sub(store.snapshot_at.0);
@@ -207,7 +209,7 @@ impl World {
         }
     }
 
-    /// The replica answers what will not come to the store.
+    /// Handles a failure that the shard reports directly, without the store.
     pub(super) fn answer(&mut self, place: Place, answer: &Answer) {
         let (is_corrupted, origin) = (self.is_corrupted(place), self.replica(place).origin());
         let Group { id: group, stores, checks, .. } = &mut self.groups[place.group];

@@ -1,15 +1,15 @@
-//! A node's two clocks: one that only runs, faster or slower than others, and one on the wall that people and daemons set.
+//! A simulated node's two clocks: a monotonic clock that drifts, and a wall clock that can be set.
 
 use quorate_core::base::{Instant, Stamp};
 
-/// Where a node's clocks stand when the world's stands at some instant.
+/// Maps the world's time to a node's clocks.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Clock {
     /// Local time is `offset + world * rate / 1000`.
     pub rate: u64,
     /// The local monotonic time at world time 0, in nanoseconds.
     pub offset: u64,
-    /// The wall clock is so many milliseconds ahead of the world.
+    /// The wall clock's lead over the world's time, in milliseconds.
     pub wall_ms: u64,
 }
 
@@ -22,7 +22,7 @@ impl Clock {
     pub fn timestamp(&self, world: Instant) -> Stamp {
         Stamp(self.wall_ms + world.0 / 1_000_000)
     }
-    /// When the monotonic clock will have reached `local`, as the world sees it.
+    /// Returns the world's time at which the monotonic clock reaches `local`.
     pub fn world(&self, local: Instant) -> Instant {
         Instant(local.0.saturating_sub(self.offset).div_ceil(self.rate) * 1000)
     }
@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_awaited_has_come_when_it_is_said_to() {
+    fn a_local_deadline_is_reached_at_its_world_time() {
         for rate in [950, 1000, 1050] {
             let clock = Clock { rate, offset: 77, wall_ms: 5 };
             for due in [77, 78, 1_000_000, 123_456_789] {

@@ -1,10 +1,12 @@
-//! What will happen, by time. Things of the same time happen in the order in which they were planned.
+//! The simulator's event queue. Events with the same time are returned in the order in which they were
+//! scheduled.
 
 use quorate_core::base::Instant;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// Plans by time. The heap holds numbers only, for plans are large and a heap moves what it holds.
+/// Events ordered by time. The heap holds only indexes, because events are large and a heap moves its
+/// elements.
 pub struct EventQueue<T> {
     heap: BinaryHeap<Reverse<(Instant, u64, u32)>>,
     plans: Vec<Option<T>>,
@@ -13,7 +15,6 @@ pub struct EventQueue<T> {
 }
 
 impl<T> EventQueue<T> {
-    /// Nothing is planned.
     pub fn new() -> EventQueue<T> {
         EventQueue { heap: BinaryHeap::new(), plans: Vec::new(), free: Vec::new(), serial: 0 }
     }
@@ -29,7 +30,7 @@ impl<T> EventQueue<T> {
         self.heap.push(Reverse((at, self.serial, place)));
     }
 
-    /// The next thing, and when.
+    /// Removes the earliest event and returns it with its time.
     pub fn next(&mut self) -> Option<(Instant, T)> {
         let Reverse((at, _, place)) = self.heap.pop()?;
         self.free.push(place);
@@ -43,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plans_come_by_time_and_then_by_order() {
+    fn events_are_ordered_by_time_then_by_insertion() {
         let mut event_queue = EventQueue::new();
         for (at, name) in [(5, 'c'), (1, 'a'), (5, 'd'), (2, 'b')] {
             event_queue.plan(Instant(at), name);

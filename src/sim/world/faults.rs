@@ -1,4 +1,4 @@
-//! What goes wrong.
+//! Injects faults: crashes, pauses, network splits, clock jumps and others.
 
 use super::node::id_of;
 use super::wal::Logged;
@@ -8,15 +8,15 @@ use crate::network::Break;
 use crate::swarm::Swarm;
 use quorate_core::base::Prng;
 
-/// A cut that comes and goes does so at most so many times.
+/// The maximum number of times that a flapping network splits or heals.
 const FLAPS_MAX: u64 = 40;
-/// A node that crashes as soon as it is back does so at most so many times in a row.
+/// The maximum number of crashes in a row for a node that crashes right after each restart.
 const STORM_MAX: u64 = 5;
 /// Wall clocks are set back or forward by up to this many milliseconds.
 const JUMP_MS_MAX: u64 = 60_000;
 
 impl World {
-    /// Perhaps something goes wrong now: at most one thing an event.
+    /// Injects at most one random fault per event.
     pub(super) fn harm(&mut self) {
         let Swarm {
             crash, blackout, pause, split, relink, drain, compact, jump, reconfigure, big_mac, ..
@@ -55,7 +55,7 @@ impl World {
         } else if falls_on(reconfigure) {
             if self.swarm.changes_members { self.change_members() } else { self.reconfigure() }
         } else if falls_on(big_mac) {
-            self.say_big_mac();
+            self.send_big_mac();
         }
     }
 
@@ -63,7 +63,7 @@ impl World {
         self.dice.harm.below(self.nodes.len() as u64) as usize
     }
 
-    /// Power is lost. Of the records under way a random prefix survives.
+    /// Simulates a power loss. A random prefix of the pending records survives.
     pub(super) fn crash(&mut self, node: usize) {
         if !std::mem::take(&mut self.nodes[node].is_up) {
             return;
@@ -85,7 +85,7 @@ impl World {
                 group.replicas[at].crash(keep);
             }
         }
-        // What has not been taken in dies with the node.
+        // Queued events are lost with the node.
         for Planned { event, .. } in std::mem::take(&mut hosted.inbox) {
             if let Event::Deliver { from, .. } = event {
                 self.networks[shard].arrive(from, node);
@@ -132,10 +132,10 @@ impl World {
     pub(super) fn resume(&mut self, node: usize) {
         self.nodes[node].is_paused = false;
         self.watch_links();
-        self.shards().for_each(|shard| self.unload(node, shard));
+        self.shards().for_each(|shard| self.retry_inbox(node, shard));
     }
 
-    /// A node is told to go down in order, and is gone a little later.
+    /// Starts a graceful shutdown of a random node, which stops a little later.
     fn drain(&mut self) {
         let node = self.any_node();
         if self.nodes[node].is_up && !self.nodes[node].is_paused {
@@ -160,9 +160,9 @@ impl World {
 
     fn break_or_heal(&mut self) {
         if self.networks[0].is_broken() {
-            self.mend();
+            self.restore_links();
         } else {
-            self.break_somehow();
+            self.break_randomly();
             let dice = &mut self.dice.harm;
             let (flaps, left) = (dice.chance(self.swarm.flap_of_ten, 10), 1 + dice.below(FLAPS_MAX));
             if flaps {
@@ -172,7 +172,7 @@ impl World {
         }
     }
 
-    fn break_somehow(&mut self) {
+    fn break_randomly(&mut self) {
         let way = Break::ALL[self.dice.harm.below(Break::ALL.len() as u64) as usize];
         let seed = self.dice.harm.next_u64();
         self.networks.iter_mut().for_each(|network| network.break_as(way, &mut Prng::from_seed(seed)));
@@ -183,16 +183,16 @@ impl World {
         }
     }
 
-    /// A cut goes or comes, until it has done so often enough or faults are over.
+    /// Splits or heals the network, and repeats `left` more times unless fault injection has ended.
     pub(super) fn flap(&mut self, left: u64) {
         if self.swarm.split == 0 {
             return;
         }
         self.saw(Reached::Flapped);
         if self.networks[0].is_broken() {
-            self.mend();
+            self.restore_links();
         } else {
-            self.break_somehow();
+            self.break_randomly();
         }
         if 0 < left {
             let at = self.after_us(50_000);
@@ -200,8 +200,8 @@ impl World {
         }
     }
 
-    /// All links are up again.
-    pub(super) fn mend(&mut self) {
+    /// Restores all links.
+    pub(super) fn restore_links(&mut self) {
         if let Some(trace) = &mut self.trace {
             trace.network(self.now, "the network heals");
         }
@@ -214,7 +214,7 @@ impl World {
     }
 
     pub(super) fn relink(&mut self, a: usize, b: usize) {
-        // Who has not come yet has no links.
+        // A node that has not joined yet has no links.
         if a != b && a.max(b) < self.nodes.len() {
             for shard in self.shards() {
                 self.lose(a, shard, id_of(b));

@@ -34,7 +34,7 @@ pub struct Group {
     pub checks: Checks,
     pub adversary: Option<Box<dyn Adversary>>,
     pub corrupted: NodeSet,
-    /// Its share of the burst that is ending.
+    /// The group's effects from the turn that is ending.
     pub effects: Effects,
 }
 
@@ -44,10 +44,10 @@ pub struct Store {
     pub is_applying: bool,
     pub is_snapshotting: bool,
     pub snapshot_at: Slot,
-    /// The newest snapshot under way is durable by then: a later one comes after it.
+    /// The time at which the newest pending snapshot becomes durable. A later snapshot finishes after it.
     pub snapshots_until: Instant,
     pub leads: bool,
-    /// The core's term, commit index and last slot after the last burst.
+    /// The core's term, commit index and last slot after the last turn.
     pub standing: [u64; 3],
     pub front_end: FrontEnd,
 }

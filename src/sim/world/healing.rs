@@ -1,10 +1,12 @@
-//! After the faults: what must be so when nothing goes wrong any more, and what may not be demanded.
+//! Checks liveness after fault injection has stopped.
 //!
-//! 1. The network is cut in two once more. Whatever clients asked for ends on both sides, with an answer or an error. A side with a
-//!    majority makes progress at each of its nodes; a side without may wait, and a run does not fail because it does.
-//! 2. The cut heals. All replicas become equal without new writes, then each node's clients write once more.
+//! 1. The network is split in two once more. On both sides, every pending request must end with a reply or an
+//!    error. A side with a majority must make progress at each of its nodes. A side without one may wait.
+//! 2. The split heals. All replicas must converge without new writes. Then each node's clients write once
+//!    more.
 //!
-//! Each group is judged by its own members, so one may have to wait on a side where another must make progress.
+//! Each group is checked by its own members, so one group may wait on a side where another must make
+//! progress.
 
 use super::World;
 use super::group::Place;
@@ -13,13 +15,14 @@ use crate::coverage::Reached;
 use quorate_consensus::{Engine, ProtocolExt};
 use std::time::Duration;
 
-/// A node that applies nothing more for so long, and has not what is awaited, is stuck.
+/// A node is stuck if it applies nothing for this long while the awaited condition is false.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// However much is applied, each step ends: with limits as tiny as a seed may draw them, reading a long log back takes minutes.
+/// The time limit of one step, even if nodes make progress. With the tiny limits that a seed may draw,
+/// reading a long log back takes minutes.
 const STEP_MAX: Duration = Duration::from_secs(1200);
 
 impl World {
-    /// Everything works again, part by part.
+    /// Stops all faults and runs the steps above.
     pub(super) fn heal(&mut self) {
         self.swarm.calm();
         self.groups
@@ -30,7 +33,7 @@ impl World {
         for group in &mut self.groups {
             group.adversary = group.adversary.take().filter(|_| !group.corrupted.is_empty());
         }
-        self.mend();
+        self.restore_links();
         for node in 0..self.nodes.len() {
             if self.nodes[node].is_paused {
                 self.resume(node);
@@ -42,7 +45,7 @@ impl World {
         let side = self.dice.harm.below(1 << self.nodes.len());
         self.networks.iter_mut().for_each(|network| network.split(side));
         self.watch_links();
-        // Nothing is demanded of those that lie, nor of a part in which they may be all that speak.
+        // Nothing is required of Byzantine nodes, nor of a side whose quorum depends on them.
         let groups: Vec<_> =
             self.live_groups().into_iter().map(|group| (group, self.correct_members(group))).collect();
         for part in [side, !side] {
@@ -50,7 +53,7 @@ impl World {
                 self.heal_part(group, part & correct);
             }
         }
-        self.mend();
+        self.restore_links();
         for &(group, correct) in &groups {
             self.until_equal(group, correct);
             self.until_each_writes(group, correct);
@@ -61,12 +64,12 @@ impl World {
         }
     }
 
-    /// The members that do not lie.
+    /// Returns the correct members as bits by index.
     pub(super) fn correct_members(&self, group: usize) -> u64 {
         self.members(group) & !(self.groups[group].corrupted.0 >> 1)
     }
 
-    /// How many nodes must agree. One that lies may be in an epoch that is over.
+    /// Returns the quorum size. It asks a correct member, because a Byzantine one may be in an old epoch.
     pub(super) fn quorum(&self, group: usize) -> usize {
         let mut engines =
             self.places(group, self.correct_members(group)).filter_map(|place| self.engine(place));
@@ -81,7 +84,7 @@ impl World {
         }
     }
 
-    /// These members of a group hear each other and nobody else.
+    /// Checks one side of the split. The members in `part` can reach only each other.
     pub(super) fn heal_part(&mut self, group: usize, part: u64) {
         let quorum = if self.has_quorum(group, part) { 1 } else { usize::MAX };
         match progress::right_of(self.with_data(group, part), quorum) {
@@ -99,7 +102,7 @@ impl World {
         }
     }
 
-    /// Everything that clients of these nodes wait for ends, with an answer or an error.
+    /// Runs until every pending request at these nodes has ended with a reply or an error.
     pub(super) fn until_quiet(&mut self, group: usize, part: u64) {
         // A real node routes no request to a witness.
         let part = self.with_data(group, part);
@@ -109,7 +112,7 @@ impl World {
         });
     }
 
-    /// These nodes have applied the same, and it is all that was ever committed.
+    /// Runs until these nodes have applied everything that was ever committed and have equal states.
     pub(super) fn until_equal(&mut self, group: usize, part: u64) {
         let part = self.with_data(group, part);
         self.until(group, part, "nodes do not become equal", |world| {
@@ -118,13 +121,13 @@ impl World {
         });
     }
 
-    /// A write of each of these nodes takes effect, one after another.
+    /// Runs until a write at each of these nodes has taken effect, one after another.
     fn until_each_writes(&mut self, group: usize, part: u64) {
         let part = self.with_data(group, part);
         self.places(group, part).for_each(|place| self.until_writes(place, part));
     }
 
-    /// A write of one node takes effect.
+    /// Runs until a write at one node takes effect.
     pub(super) fn until_writes(&mut self, place: Place, part: u64) {
         let before = (self.replica(place).incarnation, self.store(place).front_end.written);
         self.until(place.group, part, "a node's writes take no effect", |world| {
@@ -139,7 +142,7 @@ impl World {
         });
     }
 
-    /// The world goes on until `is_so`. It is stuck if the node that is farthest behind comes no farther, or it takes too long.
+    /// Runs until `is_so` holds. Fails if the slowest node stops making progress or the step takes too long.
     pub(super) fn until(
         &mut self,
         group: usize,

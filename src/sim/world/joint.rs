@@ -62,7 +62,8 @@ impl World {
         places.filter_map(|place| Some((place, self.engine(place)?)))
     }
 
-    /// The operator sends a request to a node that claims to lead, or to any node if nobody leads. The core must refuse what is unfit.
+    /// Sends a random change of members to a node that claims to lead, or to any node in a leaderless
+    /// protocol. The core must refuse invalid changes.
     pub(super) fn change_members(&mut self) {
         self.recycle();
         let leads = |(place, engine): &(Place, &Engine)| {
@@ -184,7 +185,8 @@ impl World {
         false
     }
 
-    /// Whether a core has taken a request that it may still propose. It would change the quorums after the final partition.
+    /// Whether a core has accepted a request that it may still propose. It would change the quorums after the
+    /// final network split.
     fn has_pending_change(&self) -> bool {
         let now = self.configuration();
         let probe = ReconfigRequest::immediate(ClusterId::default(), now.change_to(now.target())).batch(1);
@@ -194,7 +196,8 @@ impl World {
         })
     }
 
-    /// The last change ends: a leader has committed its whole log, and all members know the final configuration.
+    /// Runs until the last change has ended: a leader has committed its whole log, and all members know the
+    /// final configuration.
     pub(super) fn until_configured(&mut self) {
         self.until_restarted();
         let all = self.groups[FIRST].members.0 >> 1;

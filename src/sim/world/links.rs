@@ -1,5 +1,6 @@
-//! What a shard knows of its links. With several groups, cores stop their timers and rely on two promises of a real node: the link to a
-//! dead, silent or unreachable peer goes down after a delay, and a link that comes up or loses a message causes `Shard::lost`.
+//! Simulates link state. With several groups, cores stop their timers and rely on two guarantees of a real
+//! node: the link to a dead, silent or unreachable peer goes down after a delay, and a link that comes up or
+//! loses a message causes `Shard::lost`.
 
 use super::node::{id_of, index_of};
 use super::{Event, World};
@@ -34,7 +35,8 @@ impl World {
         self.watch_links();
     }
 
-    /// A node or the network has changed. Each shard will look at the links that it is wrong about.
+    /// Schedules a check of every link whose state a shard has wrong, after a node or the network has
+    /// changed.
     pub(super) fn watch_links(&mut self) {
         let Some(link_us_max) = self.layout.as_ref().map(|layout| layout.link_us_max) else { return };
         let count = self.nodes.len();
@@ -49,7 +51,7 @@ impl World {
     }
 
     /// A shard learns whether its link to `peer` works.
-    pub(super) fn look_at_link(&mut self, node: usize, shard: usize, peer: NodeId) {
+    pub(super) fn check_link(&mut self, node: usize, shard: usize, peer: NodeId) {
         let (now, is_reachable) = (self.local(node), self.is_reachable(node, index_of(peer)));
         let hosted = &mut self.nodes[node].shards[shard];
         let has_come_up = is_reachable && hosted.linked.insert(peer);

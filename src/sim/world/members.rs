@@ -1,4 +1,5 @@
-//! The operator of a simulated Byzantine-tolerant group: members come, go and are given other keys, one amendment at a time.
+//! The operator of a simulated Byzantine-tolerant group. It adds and removes members and rotates keys, one
+//! reconfiguration at a time.
 
 use super::World;
 use super::group::{FIRST, Group, Place, Store};
@@ -14,24 +15,23 @@ use quorate_core::crypto::sign::{OPERATOR, modelled_key};
 use quorate_core::wire::Batch;
 use quorate_core::wire::members::{Membership, ReconfigRequest};
 
-/// Nodes that may come to a group beside those that it began with.
+/// The maximum number of nodes that join a group after its start.
 pub(super) const NEWCOMERS_MAX: usize = 3;
 
-/// What the operator remembers.
 #[derive(Default)]
 pub(super) struct Operator {
-    /// Amendments that were handed in.
+    /// The number of reconfigurations submitted.
     number: u64,
-    /// The newest of them, and the epoch that it would bring.
+    /// The newest reconfiguration, and the epoch that it would start.
     newest: Option<(u64, Batch)>,
-    /// The newest epoch that somebody was seen in.
+    /// The newest epoch that a replica was seen in.
     seen: u64,
 }
 
 /// What a replica knows of its epoch.
 struct Epoch {
     number: u64,
-    /// The state above which it began.
+    /// The state from which the epoch began.
     base: Vote,
     is_member: bool,
     has_state: bool,
@@ -45,7 +45,7 @@ impl World {
         self.swarm.reconfigures
     }
 
-    /// Who is in a group after everything that was ever decided.
+    /// Returns the group's membership at the end of the decided history.
     pub(super) fn membership(&self, group: usize) -> Membership {
         let Group { checks, common, replicas, .. } = &self.groups[group];
         let now = checks.state_machine_safety.reference().members.now();
@@ -79,14 +79,15 @@ impl World {
         Some(Epoch { number, base, is_member, has_state: base.slot <= engine.commit(), is_reconfiguring })
     }
 
-    /// The view of a correct replica that is in this epoch, and one of its members.
+    /// Returns the epoch state of a correct replica that is a member in epoch `number`.
     fn one_in(&self, number: u64) -> Option<Epoch> {
         let mut epochs = self.correct().filter_map(|place| self.epoch_at(place));
         epochs.find(|epoch| epoch.number == number && epoch.is_member)
     }
 
-    /// Whether no amendment is under way, and all correct members are in one epoch and have the state that it begins with. Before that a
-    /// newcomer is one that is missing: a quorum with it may know less than the group has decided.
+    /// Whether no reconfiguration is under way, and all correct members are in the same epoch and have its
+    /// base state. Until then a new member counts as missing, because a quorum that includes it may know less
+    /// than the group has decided.
     pub(super) fn is_settled(&self) -> bool {
         let reference = self.groups[FIRST].checks.state_machine_safety.reference();
         let (epoch, members) = (reference.members.epoch(), self.membership(FIRST));
@@ -98,7 +99,7 @@ impl World {
         reference.members.next().is_none() && members.nodes().iter().all(is_in)
     }
 
-    /// The operator asks for other members, unless an amendment is under way.
+    /// Submits a random reconfiguration, unless one is under way.
     pub(super) fn reconfigure(&mut self) {
         let reference = self.groups[FIRST].checks.state_machine_safety.reference();
         let is_free = reference.members.next().is_none() && self.one_in(reference.members.epoch()).is_some();
@@ -113,13 +114,13 @@ impl World {
         let batch = host::signed_by(self.membership(FIRST).operator, batch);
         self.operator.newest = Some((epoch, batch.clone()));
         self.groups[FIRST].checks.validity.asked(batch.origin, batch.body.digest());
-        // To some of the nodes; whoever hears of it watches that it is ordered.
+        // Send it to only some nodes. Each node that receives it watches that it gets ordered.
         let recipients = 1 + self.dice.harm.below(self.nodes.len() as u64) as usize;
         let (first, count) = (self.any_node(), self.nodes.len());
-        (0..recipients).map(|at| (first + at) % count).for_each(|node| self.hand_in(node, &batch));
+        (0..recipients).map(|at| (first + at) % count).for_each(|node| self.submit_reconfig(node, &batch));
     }
 
-    fn hand_in(&mut self, node: usize, batch: &Batch) {
+    fn submit_reconfig(&mut self, node: usize, batch: &Batch) {
         if self.nodes[node].is_up && !self.nodes[node].is_paused {
             let (now, clock) = (self.local(node), self.nodes[node].clock.timestamp(self.now));
             self.nodes[node].shards[0].shard.reconfigure(now, clock, GROUP_ONE, batch.clone());
@@ -127,18 +128,19 @@ impl World {
         }
     }
 
-    /// What was asked for and not ordered is asked for again, of everybody: else a message that is late, or a liar that alone was told,
-    /// would bring other members at any time later, when it has been decided of whom what is demanded.
+    /// Resubmits an unordered reconfiguration to all nodes. Otherwise a late message, or a Byzantine node
+    /// that alone received it, could change the members after the liveness checks have chosen their nodes.
     fn resubmit_reconfig(&mut self) {
         let members = &self.groups[FIRST].checks.state_machine_safety.reference().members;
         let next = members.next().is_none().then(|| members.epoch() + 1);
         if let Some((_, batch)) = self.operator.newest.clone().filter(|(epoch, _)| Some(*epoch) == next) {
-            (0..self.nodes.len()).for_each(|node| self.hand_in(node, &batch));
+            (0..self.nodes.len()).for_each(|node| self.submit_reconfig(node, &batch));
         }
     }
 
-    /// The next membership: one with other keys, one replaced, one more or one fewer, and every other time another key of the operator's.
-    /// None where the group could not bear its liars.
+    /// Draws the next membership: one member gets new keys, or is replaced, added or removed. Half the time
+    /// the operator's key changes too. Returns `None` if the new group could not tolerate its Byzantine
+    /// members.
     fn draw_membership(&mut self) -> Option<Membership> {
         let mut next = self.membership(FIRST);
         let dice = &mut self.dice.harm;
@@ -168,8 +170,8 @@ impl World {
         (is_possible && (!comes || self.nodes.len() < nodes_max)).then_some(next)
     }
 
-    /// Whoever has become a member is started, with the word of a replica that is in that epoch.
-    pub(super) fn welcome(&mut self) {
+    /// Starts each new member, with the base state reported by a replica that is in the new epoch.
+    pub(super) fn start_new_members(&mut self) {
         let epoch = self.groups[FIRST].checks.state_machine_safety.reference().members.epoch();
         if !self.reconfigures() || self.operator.seen == epoch {
             return;
@@ -194,7 +196,7 @@ impl World {
         }
     }
 
-    /// What is under way with members comes to its end.
+    /// Runs until any change of members has ended.
     pub(super) fn until_settled(&mut self) {
         if self.swarm.changes_members {
             self.until_configured();

@@ -77,7 +77,7 @@ enum Event {
         job: JobId,
         found: Fetched,
     },
-    /// A snapshot of the own store becomes durable.
+    /// A snapshot of the node's own store becomes durable.
     Snapshotted {
         snapshot: Snapshot,
     },
@@ -85,11 +85,11 @@ enum Event {
     Installed {
         snapshot: Snapshot,
     },
-    /// What came of a state is not what was certified.
+    /// A transferred state does not match its certified digest.
     Poisoned {
         id: SnapshotId,
     },
-    /// Ranges of a certified state are wanted next.
+    /// The transfer of a certified state needs these ranges next.
     Wanted {
         id: SnapshotId,
         ranges: Body,
@@ -97,7 +97,7 @@ enum Event {
     Lost {
         peer: NodeId,
     },
-    /// The shard looks whether its link to a peer works.
+    /// The shard checks whether its link to a peer works.
     Link {
         peer: NodeId,
     },
@@ -107,7 +107,7 @@ enum Event {
     },
     /// Time passes although all groups are idle.
     Tick,
-    /// The adversary must let go of a message.
+    /// The adversary must release a held message.
     Release,
     Wake,
     /// The replica's turn ends.
@@ -116,13 +116,13 @@ enum Event {
     Resume,
     Restart,
     Crash,
-    /// The network breaks or heals, and will again so many times.
+    /// The network splits or heals, and will do so `left` more times.
     Flap {
         left: u64,
     },
 }
 
-/// An event happens at a node; except for restarts and messages, in that life only.
+/// An event scheduled at a node. Except for restarts and messages, it applies only to the given incarnation.
 struct Planned {
     node: usize,
     shard: usize,
@@ -132,37 +132,37 @@ struct Planned {
     event: Event,
 }
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Outcome {
     /// Hash of everything that happened, in order.
     pub transcript: u64,
-    /// How many events there were.
+    /// The number of events.
     pub events: u64,
-    /// How long it took in the world.
+    /// The simulated duration.
     pub simulated: Duration,
     /// Slots committed.
     pub committed: u64,
     /// Writes acknowledged to clients.
     pub acknowledged: u64,
-    /// The nodes, as they live now, whose clients had a write acknowledged.
+    /// The nodes that have acknowledged a client's write in their current incarnation.
     pub served: NodeSet,
     /// Reads answered.
     pub reads: u64,
-    /// Liars that a correct node has accused of something.
+    /// The Byzantine nodes that a correct node has accused.
     pub accused: NodeSet,
-    /// Liars that a correct node has proof against.
+    /// The Byzantine nodes against which a correct node has proof.
     pub proven_faulty: NodeSet,
-    /// The highest term or view that a correct node has come to.
+    /// The highest term or view that a correct node has reached.
     pub term: u64,
-    /// Lives of all nodes.
+    /// The total number of node starts.
     pub starts: u64,
-    /// What happened along the way.
+    /// The situations that the run reached.
     pub coverage: Coverage,
 }
 
-/// What a run against an adversary came to: healing demands progress and parts the network once more, so what an attack did is told before
-/// it.
+/// The result of a run against an adversary. Healing requires progress and splits the network once more, so
+/// the effect of an attack is recorded before healing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AttackOutcome {
     /// The outcome at the moment when healing began.
@@ -171,7 +171,7 @@ pub struct AttackOutcome {
     pub healed: Outcome,
 }
 
-/// Where chance comes from: one stream for each purpose, so that a run with one fault less stays as it was for as long as it can.
+/// One random stream per purpose, so that removing a fault leaves the run unchanged for as long as possible.
 struct Dice {
     harm: Prng,
     network: Prng,
@@ -190,7 +190,7 @@ pub struct World {
     nodes: Vec<Node>,
     /// By id, from 1.
     groups: Vec<Group>,
-    /// By shard. Each shard has its own links, and a partition cuts them alike.
+    /// By shard. Each shard has its own links, and a network split cuts all shards alike.
     networks: Vec<Network>,
     event_queue: EventQueue<Planned>,
     effects: Effects,
@@ -200,7 +200,7 @@ pub struct World {
     /// The time of the last planned `Event::Release`.
     release_at: Instant,
     operator: members::Operator,
-    /// Batches of the client that lies.
+    /// The number of batches that the Byzantine client has created.
     big_macs: u64,
     /// `None` if all reads are linearizable.
     read_modes: Option<read_modes::ReadModes>,
@@ -208,32 +208,33 @@ pub struct World {
 }
 
 impl World {
-    /// One run: `options.events` under the faults that `seed` stands for, then healing. Panics when a property does not hold.
+    /// Runs `options.events` events under the faults drawn from `seed`, then heals the cluster. Panics if a
+    /// property is violated.
     pub(crate) fn run(seed: u64, options: &Options) -> Outcome {
         World::new(seed, options).play(options).healed
     }
 
-    /// The same run; each input and each effect becomes a line.
+    /// Like `run`, but passes a trace line for each input and effect to `line`.
     pub(crate) fn run_traced(seed: u64, options: &Options, line: impl FnMut(&str) + 'static) -> Outcome {
         let mut world = World::new(seed, options);
         world.trace = Some(Trace::new(line));
         world.play(options).healed
     }
 
-    /// A run in which someone else decides what becomes of messages.
+    /// Like `run`, but `adversary` decides what happens to messages.
     pub fn run_against(seed: u64, options: &Options, adversary: Box<dyn Adversary>) -> AttackOutcome {
         let mut world = World::new(seed, options);
-        world.face(adversary);
+        world.install_adversary(adversary);
         world.play(options)
     }
 
-    /// A run in which these nodes lie, and no others.
+    /// Like `run`, but exactly the nodes in `corrupted` are Byzantine.
     pub fn run_among(seed: u64, options: &Options, corrupted: NodeSet, attacks: &[Attack]) -> AttackOutcome {
         let honest = Options { faults: options.faults.without(Fault::Byzantine), ..*options };
         let mut world = World::new(seed, &honest);
         let attackers =
             crate::byzantine::among(Prng::from_seed(seed ^ 7), &world.swarm.common, corrupted, attacks);
-        world.face(Box::new(attackers));
+        world.install_adversary(Box::new(attackers));
         world.play(options)
     }
 
@@ -246,7 +247,7 @@ impl World {
     ) -> AttackOutcome {
         let mut world = World::new(seed, options);
         let adversary = Asynchronous::new(seed, &world.swarm.common, corrupted, attacks);
-        world.face(Box::new(adversary.scheduling(strategy, delay_max)));
+        world.install_adversary(Box::new(adversary.scheduling(strategy, delay_max)));
         world.play(options)
     }
 
@@ -263,7 +264,7 @@ impl World {
         AttackOutcome { besieged, healed: self.outcome() }
     }
 
-    /// The cluster of a seed, which has not yet done anything.
+    /// Creates the cluster for a seed, before its first event.
     fn new(seed: u64, options: &Options) -> World {
         let mut prng = Prng::from_seed(seed);
         let swarm = Swarm::draw(&mut prng, options);
@@ -319,7 +320,7 @@ impl World {
         if let Some(adversary) =
             attackers.map(|attackers| Box::new(attackers) as _).or(asynchronous).or(leader_delayer)
         {
-            world.face(adversary);
+            world.install_adversary(adversary);
         }
         if options.groups {
             world.plan(Instant::ZERO, 0, Event::Tick);
@@ -377,7 +378,7 @@ impl World {
         self.groups[FIRST].checks.coverage.saw(what);
     }
 
-    /// The next thing happens.
+    /// Processes the next event.
     fn tick(&mut self) {
         let Some((at, planned)) = self.event_queue.next() else {
             // An idle HoneyBadger group has no timer.
@@ -388,17 +389,17 @@ impl World {
         self.events += 1;
         violation::at(self.events);
         self.take(planned);
-        self.welcome();
+        self.start_new_members();
     }
 
-    /// Something comes to a shard, which may have no room for it now.
+    /// Handles an event, or queues it if the node is paused or the shard's store is full.
     fn take(&mut self, planned: Planned) {
         let Planned { node, shard, group, ref event, .. } = planned;
         let is_outside = matches!(
             event,
             Event::Restart | Event::Crash | Event::Resume | Event::Flap { .. } | Event::Tick | Event::Release
         );
-        // There is room again when the store goes on.
+        // A store that waits for this snapshot needs the event in order to free space.
         let is_awaited = matches!(event, Event::Snapshotted { .. })
             && group
                 .and_then(|group| self.place(group, node))
@@ -411,7 +412,7 @@ impl World {
             self.saw(Reached::Stalled);
             self.nodes[node].shards[shard].inbox.push_back(planned);
         } else {
-            self.happen(planned);
+            self.dispatch(planned);
         }
     }
 
@@ -421,14 +422,14 @@ impl World {
         self.swarm.decided_max <= places.map(|place| self.replica(place).decided.len()).sum()
     }
 
-    /// A shard may have room again: what has come meanwhile is taken, in order.
-    fn unload(&mut self, node: usize, shard: usize) {
+    /// Retries the queued events in order, because the shard may have space again.
+    fn retry_inbox(&mut self, node: usize, shard: usize) {
         for planned in std::mem::take(&mut self.nodes[node].shards[shard].inbox) {
             self.take(planned);
         }
     }
 
-    fn happen(&mut self, Planned { node, shard, group, incarnation, event }: Planned) {
+    fn dispatch(&mut self, Planned { node, shard, group, incarnation, event }: Planned) {
         if let Event::Deliver { from, .. } = event {
             self.networks[shard].arrive(from, node);
         }
@@ -459,15 +460,15 @@ impl World {
             (Event::Apply, Some(place)) => {
                 self.apply(place);
                 self.touch(node, shard);
-                self.unload(node, shard);
+                self.retry_inbox(node, shard);
             }
-            (event, Some(place)) => self.tell_replica(place, event),
-            (event, None) => self.tell_shard(node, shard, event),
+            (event, Some(place)) => self.handle_replica_event(place, event),
+            (event, None) => self.handle_shard_event(node, shard, event),
         }
     }
 
-    /// A fact for a whole shard.
-    fn tell_shard(&mut self, node: usize, shard: usize, event: Event) {
+    /// Handles an event that concerns a whole shard.
+    fn handle_shard_event(&mut self, node: usize, shard: usize, event: Event) {
         let now = self.local(node);
         let hosted = &mut self.nodes[node].shards[shard];
         match event {
@@ -484,7 +485,7 @@ impl World {
                 hosted.lost.remove(peer);
                 hosted.shard.lost(now, peer);
             }
-            Event::Link { peer } => self.look_at_link(node, shard, peer),
+            Event::Link { peer } => self.check_link(node, shard, peer),
             Event::Learn { catalog } if catalog <= hosted.catalog => return,
             Event::Learn { catalog } => {
                 let seed = self.dice.seeds.next_u64();
@@ -496,8 +497,8 @@ impl World {
         self.touch(node, shard);
     }
 
-    /// A fact for one group of a shard.
-    fn tell_replica(&mut self, place: Place, event: Event) {
+    /// Handles an event that concerns one group of a shard.
+    fn handle_replica_event(&mut self, place: Place, event: Event) {
         let (now, timestamp) = (self.local(place.node), self.nodes[place.node].clock.timestamp(self.now));
         let shard = &mut self.nodes[place.node].shards[place.shard].shard;
         let group = &mut self.groups[place.group];
@@ -530,7 +531,7 @@ impl World {
         let last = replica.machine.last_of(replica.origin());
         let meta = Machine::load(&snapshot.bytes).snapshot_meta();
         self.shard_mut(place).installed(now, snapshot.id, snapshot.bytes.len() as u64, meta, last);
-        // Their effects came without replies.
+        // These writes took effect through the snapshot, so they get no replies.
         self.store_mut(place).front_end.superseded(last);
         if !self.is_corrupted(place) {
             let Group { checks, replicas, .. } = &mut self.groups[place.group];
@@ -568,14 +569,14 @@ mod tests {
     }
 
     #[test]
-    fn a_world_without_faults_has_one_life_a_node() {
+    fn without_faults_each_node_starts_once() {
         let options = Options { faults: Faults::NONE, nodes: Some(3), ..Options::of(3000) };
         let outcome = World::run(1, &options);
         assert_eq!(outcome.starts, 3);
         assert!(0 < outcome.acknowledged + outcome.reads, "{outcome:?}");
     }
 
-    /// Loses everything that one node says.
+    /// Drops all messages from one node.
     struct Mute(NodeId);
     impl Adversary for Mute {
         fn corrupted(&self) -> NodeSet {
@@ -589,10 +590,10 @@ mod tests {
     }
 
     #[test]
-    fn an_adversary_speaks_for_the_nodes_that_it_has_corrupted() {
+    fn an_adversary_controls_the_messages_of_corrupted_nodes() {
         let options = Options { faults: Faults::NONE, nodes: Some(3), ..Options::of(3000) };
         let mut world = World::new(1, &options);
-        world.face(Box::new(Mute(NodeId(1))));
+        world.install_adversary(Box::new(Mute(NodeId(1))));
         (0..3).for_each(|node| world.settle_node(node));
         while world.events < 3000 {
             world.tick();

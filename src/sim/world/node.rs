@@ -9,7 +9,6 @@ use quorate_core::base::{GroupId, Instant, NodeId, NodeSet};
 use quorate_replica::replica::Shard;
 use std::collections::{BTreeSet, VecDeque};
 
-/// One node.
 pub struct Node {
     pub clock: Clock,
     /// Its incarnation, which increases with each start.
@@ -20,7 +19,7 @@ pub struct Node {
     pub stays_down: bool,
     /// It does not restart before this time.
     pub down_until: Instant,
-    /// Times that it will crash again as soon as it is back.
+    /// The number of times that it will crash again right after a restart.
     pub storm: u64,
     pub shards: Vec<NodeShard>,
 }
@@ -35,11 +34,11 @@ pub struct NodeShard {
     pub dropped: BTreeSet<GroupId>,
     /// It has followed a catalog with several groups since it started. Only then does it tell its cores about links.
     pub is_shared: bool,
-    /// The peers whose links it takes for live.
+    /// The peers whose links it considers up.
     pub linked: NodeSet,
-    /// Peers of which it is about to hear that something may be lost: a number, not a queue.
+    /// The peers for which a loss notification is pending. As a set, it holds at most one per peer.
     pub lost: NodeSet,
-    /// What has come while it takes nothing: the node stands still, or its store is full.
+    /// The events queued while the node is paused or its store is full.
     pub inbox: VecDeque<Planned>,
     pub wake_at: Option<Instant>,
     pub is_turning: bool,
@@ -95,7 +94,8 @@ pub fn index_of(id: NodeId) -> usize {
 impl World {
     /// Starts a node from its disks. All its shards follow the newest catalog that any of them has logged.
     pub(super) fn boot(&mut self, index: usize, seed: u64) {
-        // A shard takes other senders in a group that it does not host for native clients, and spare nodes are none.
+        // In a group that it does not host, a shard treats unknown senders as native clients. Spare nodes
+        // must not be treated that way.
         let nodes = if self.swarm.changes_members { self.nodes.len() } else { self.swarm.common.nodes };
         let (node, common) = (&mut self.nodes[index], Common { nodes, ..self.swarm.common.clone() });
         assert!(!node.is_up);
@@ -116,7 +116,7 @@ impl World {
         }
     }
 
-    /// Ends the burst of each shard of a node.
+    /// Ends the turn of each shard of a node.
     pub(super) fn settle_node(&mut self, node: usize) {
         self.shards().for_each(|shard| self.settle(node, shard));
     }

@@ -19,7 +19,7 @@ const SILENT_AFTER: Duration = Duration::from_secs(1);
 const FAULTS_END: Duration = Duration::from_secs(5);
 
 impl World {
-    /// Every shard has logged the newest catalog.
+    /// Runs until every shard has logged the newest catalog.
     pub(super) fn until_catalog_is_durable(&mut self) {
         let Some(newest) = self.layout.as_ref().map(|layout| layout.catalog) else { return };
         self.until(FIRST, u64::MAX, "nodes do not log the catalog", |world| {
@@ -74,7 +74,7 @@ impl World {
     fn until_wal_is_bounded(&mut self, group: usize) {
         let correct = self.with_data(group, self.correct_members(group));
         let slots_max = bounded_wal::slots_max(&self.groups[group].common, self.groups[group].snapshot_every);
-        // PBFT keeps the log of 16 snapshots for a peer that lags, which a Byzantine one may do for good.
+        // PBFT keeps the log of 16 snapshots for a lagging peer, and a Byzantine peer may lag forever.
         let held = if self.groups[group].corrupted.is_empty() { 0 } else { 16 };
         let slots_max = slots_max + held * self.groups[group].common.pbft.snapshot_every as usize;
         for place in self.places(group, correct) {
@@ -96,7 +96,7 @@ impl World {
             && self.places(group, u64::MAX).all(|place| self.engine(place).is_some_and(idle::is_asleep))
     }
 
-    /// All groups become silent, except one that is attacked.
+    /// Runs until all groups are silent, except one that is attacked.
     fn until_silent(&mut self) {
         let (mut groups, begun) = (self.live_groups(), self.now);
         if groups.len() == 1 {
@@ -192,7 +192,7 @@ impl World {
         self.until_catalog_is_durable();
     }
 
-    /// A read at one of these members is answered.
+    /// Runs until a read at one of these members is answered.
     fn until_reads(&mut self, group: usize, part: u64) {
         let part = self.with_data(group, part);
         let chosen = self.dice.harm.below(part.count_ones().into()) as usize;

@@ -10,7 +10,7 @@ use crate::options::Options;
 use quorate_core::base::{Prng, ReadMode, Slot, SortedMap};
 use std::time::Duration;
 
-/// The rates of clocks are at most 5 % from the world's, so the slowest is less than 10 % slower than the fastest.
+/// Each clock's rate is within 5 % of the world's, so the slowest is less than 10 % slower than the fastest.
 const DRIFT_PERCENT: u8 = 10;
 
 pub(super) struct ReadModes {
@@ -29,7 +29,7 @@ impl World {
         world.play(options).healed
     }
 
-    /// A node has started.
+    /// Enables lease reads on a node that has just started, if the run uses read modes.
     pub(super) fn allow_leases(&mut self, node: usize) {
         let now = self.local(node);
         if self.read_modes.is_some() {
@@ -40,7 +40,7 @@ impl World {
         }
     }
 
-    /// The mode of a read that begins now, and the slot that it must see.
+    /// Draws the mode of a read that begins now. Also returns the slot that the read must see.
     pub(super) fn draw_read(&mut self, place: Place) -> (ReadMode, Slot) {
         let shown = self.groups[place.group].checks.linearizability.invoked();
         let Some(ReadModes { dice, staleness }) = &mut self.read_modes else {
@@ -57,7 +57,7 @@ impl World {
         }
     }
 
-    /// A store has answered its clients.
+    /// Records the highest slot that clients have observed, after a store has replied to them.
     pub(super) fn note_shown(&mut self, place: Place) {
         if let Some(modes) = &mut self.read_modes {
             let shown = self.groups[place.group].checks.linearizability.invoked();

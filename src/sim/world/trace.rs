@@ -1,4 +1,5 @@
-//! A run as text: one compact line an input and an effect. The words are those of scenario files ([`crate::render`]).
+//! Prints a run as text, with one compact line for each input and effect. It uses the vocabulary of scenario
+//! files ([`crate::render`]).
 
 use super::group::Place;
 use super::{Event, World};
@@ -16,7 +17,8 @@ pub struct Trace {
 }
 
 impl World {
-    /// The trace, if there is one, ready for lines about a shard or one of its groups. Only a run with several groups names those.
+    /// Returns the trace, if any, with its prefix set for a shard or one of its groups. Only a run with
+    /// several groups prints the shard or group.
     pub(super) fn tracing(&mut self, node: usize, shard: usize, group: Option<usize>) -> Option<&mut Trace> {
         let trace = self.trace.as_mut()?;
         let scope = match group {
@@ -44,18 +46,18 @@ impl Trace {
         (self.line)(&format!("{} {what}", self.prefix));
     }
 
-    /// A shard has looked at a link.
+    /// Traces the result of a link check.
     pub fn link(&mut self, peer: NodeId, is_up: bool) {
         self.say(format_args!("< link to {peer} is {}", if is_up { "up" } else { "down" }));
     }
 
-    /// Something happens to the network as a whole.
+    /// Traces an event that affects the whole network.
     pub fn network(&mut self, now: Instant, what: &str) {
         let (millis, micros) = (now.0 / 1_000_000, now.0 / 1000 % 1000);
         (self.line)(&format!("{millis:>7}.{micros:03} - {what}"));
     }
 
-    /// A client of a node asks for something.
+    /// Traces a client request.
     pub fn request(&mut self, request: &Demand) {
         match request {
             Demand::Group(_) => unreachable!("a request is not a selector"),
@@ -64,7 +66,7 @@ impl Trace {
         }
     }
 
-    /// Something happens to a node.
+    /// Traces an event at a node.
     pub fn happens(&mut self, event: &Event) {
         match event {
             Event::Deliver { from, opened } => {
@@ -95,7 +97,7 @@ impl Trace {
             Event::Restart => self.say(format_args!("restart")),
             Event::Crash => self.say(format_args!("crash")),
             Event::Resume => self.say(format_args!("resume")),
-            // What they bring about is told as effects.
+            // These events show up only through their effects.
             Event::Apply
             | Event::Wake
             | Event::Turn
@@ -106,7 +108,7 @@ impl Trace {
         }
     }
 
-    /// What a node's burst has brought about.
+    /// Traces the effects of a node's turn.
     pub fn wants(&mut self, effects: &Effects) {
         for (ticket, record) in &effects.records {
             self.say(format_args!("> write {ticket}: {}", record_text(record)));
@@ -138,7 +140,7 @@ impl Trace {
         }
     }
 
-    /// A client of a node is answered by its store.
+    /// Traces a store's reply to a client.
     pub fn answers(&mut self, what: std::fmt::Arguments<'_>) {
         self.say(what);
     }

@@ -1,4 +1,4 @@
-//! The end of a burst: a shard's effects are sorted by group, checked, and carried out.
+//! Ends a shard's turn: sorts its effects by group, checks them and carries them out.
 
 use super::catalog::version_of;
 use super::group::{FIRST, Group, Place};
@@ -20,7 +20,8 @@ use quorate_replica::replica::Effects;
 use std::time::Duration;
 
 impl World {
-    /// A fact has been told. The turn ends now or soon, and takes in what comes meanwhile.
+    /// Ends the turn now or soon, after the shard has received an input. Inputs that arrive meanwhile join
+    /// the same turn.
     pub(super) fn touch(&mut self, node: usize, shard: usize) {
         if self.swarm.turn_us_max == 0 {
             self.settle(node, shard);
@@ -30,7 +31,7 @@ impl World {
         }
     }
 
-    /// Ends a shard's burst: its checkers first, then what it wants from the world.
+    /// Ends a shard's turn: runs its checkers, then carries out its effects.
     pub(super) fn settle(&mut self, node: usize, shard: usize) {
         let (now, timestamp) = (self.local(node), self.nodes[node].clock.timestamp(self.now));
         let mut effects = std::mem::take(&mut self.effects);
@@ -55,7 +56,7 @@ impl World {
         }
         for group in 0..self.groups.len() {
             if let Some(place) = self.place_on(group, node, shard) {
-                self.carry_out(place);
+                self.execute_effects(place);
             }
         }
         self.plan_wake(node, shard);
@@ -141,7 +142,7 @@ impl World {
         }
     }
 
-    /// Runs a group's checkers, and adds its burst to the transcript.
+    /// Runs a group's checkers, and adds its turn to the transcript.
     fn check(&mut self, place: Place, is_turn_of_drop: bool) {
         let (group, node) = (&mut self.groups[place.group], id_of(place.node));
         let shard = &self.nodes[place.node].shards[place.shard].shard;
@@ -181,8 +182,8 @@ impl World {
         self.groups[place.group].effects = effects;
     }
 
-    /// Does what a group wants from its disk, its store and its clients.
-    fn carry_out(&mut self, place: Place) {
+    /// Passes a group's effects to its disk, its store and its clients.
+    fn execute_effects(&mut self, place: Place) {
         let mut effects = std::mem::take(&mut self.groups[place.group].effects);
         let replica = self.replica_mut(place);
         replica.disk.write(std::mem::take(&mut effects.records));
@@ -215,7 +216,7 @@ impl World {
         }
     }
 
-    /// The network takes a message.
+    /// Hands a message to the network, which may drop, repeat or delay it.
     pub(super) fn transmit(&mut self, place: Place, to: NodeId, message: Message, hold: Option<Duration>) {
         let Place { group, node, shard, .. } = place;
         let (from, to_id, to) = (id_of(node), to, index_of(to));
@@ -235,8 +236,9 @@ impl World {
             self.saw(Reached::Overflow);
             return self.lose(node, shard, to_id);
         }
-        // A core must endure repeated messages; a route may rely on the counters of the link, which lets no frame in twice: it
-        // believes that a batch was not appended when the one frame that carried it was refused.
+        // A core must tolerate duplicates, but the router may rely on the link's counters, which reject a
+        // repeated frame. It assumes that a batch was not appended if the only frame that carried it was
+        // refused.
         let is_repeated = is_repeated && !matches!(message, Message::Forward(_));
         let opened = Opened::assumed(from, self.groups[group].id, message);
         let again = is_repeated.then(|| opened.clone());
@@ -256,7 +258,7 @@ impl World {
         }
     }
 
-    /// A node will hear that something it sent to `peer` may be lost: once, however much it is.
+    /// Schedules a notification that messages to `peer` may be lost. At most one is pending per peer.
     pub(super) fn lose(&mut self, node: usize, shard: usize, peer: NodeId) {
         if self.nodes[node].is_up && self.nodes[node].shards[shard].lost.insert(peer) {
             let at = self.after_us(self.swarm.delay_us_max);

@@ -54,7 +54,7 @@ impl Wal {
         self.writes.iter().map(|write| write.records.len()).sum()
     }
 
-    /// Power is lost. Returns the first `keep` records above the watermark, which survive.
+    /// Simulates a power loss. Returns the first `keep` records above the watermark, which survive.
     pub fn crash(&mut self, keep: usize) -> Vec<Logged> {
         let kept: Vec<Logged> = self.writes.drain(..).flat_map(|write| write.records).take(keep).collect();
         kept.iter().for_each(|record| self.keep(*record));

@@ -1,4 +1,5 @@
-//! Commands that end a node, for the tests of crash loops: `PERSIST` of a key that ends in one of these names.
+//! Commands that crash or hang a node, for the tests of crash loops: `PERSIST` of a key that ends in one of
+//! the names below.
 
 use std::hint::{black_box, spin_loop};
 

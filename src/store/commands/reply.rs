@@ -1,4 +1,4 @@
-//! Where a command's reply goes: to a client, or nowhere on replicas that owe none.
+//! [`Reply`]: writes a command's reply within the size limits, or discards it on replicas that do not answer the client. Only the origin of a batch, the node that submitted it, answers.
 
 use crate::error::{CommandError, Outcome};
 use quorate_core::base::{GroupId, level};
@@ -8,32 +8,38 @@ use quorate_resp::Op;
 use quorate_resp::blob::{Reference, Window};
 use quorate_resp::reply::{Version, Writer};
 
-/// A reply in the making. On a replica that is not the origin of the batch every method returns at once.
+/// A reply that is being written. On a replica that is not the origin of the batch, every method returns at
+/// once.
 pub(crate) struct Reply<'a> {
     writer: Option<Writer<'a>>,
     /// Bytes that may still be written.
     space: usize,
-    /// What making it takes: bytes written, and what was looked at for them.
+    /// The cost of the reply: the bytes written, plus a charge for the records that were examined.
     pub spent: usize,
-    /// Without the batch's other replies there would be more.
-    crowded: bool,
+    /// Whether the batch's other replies have reduced `space` below this reply's own limit.
+    is_limited_by_batch: bool,
     too_long: bool,
     /// Whether `looked_at` counts. From feature level 4 on, a write is charged to its entry instead.
     pub counts_looks: bool,
-    /// The group that has the chunks of large values. `None` below feature level 3, which has no such values.
+    /// The group that stores the chunks of large values. `None` below feature level 3, which has no such
+    /// values.
     pub group: Option<GroupId>,
 }
 
-/// A reply of so few bytes (a number, `OK`, nil) is always made: only what is read can be long.
+/// A reply of at most this size (a number, `OK`, nil) is always written. Only replies with stored data can be
+/// longer.
 const SMALL_BYTES: usize = 64;
-/// Looking at a record or field counts as so many bytes: it takes as long as writing them, or somewhat longer.
+/// The cost in bytes of examining a record or field. That takes as long as writing this many bytes, or
+/// somewhat longer.
 const LOOK_BYTES: usize = 32;
 
-/// From feature level 4 on, space for the replies of writes that reads cannot use up, because removed data cannot be read again.
-/// Only the origin runs reads, so every replica must decide by the writes alone whether one may run.
+/// From feature level 4 on, reply space that is reserved for writes, and that reads cannot use up. A write
+/// such as a pop must get its reply, because removed data cannot be read again.
+///
+/// Only the origin runs reads, so every replica must decide from the writes alone whether a write may run.
 #[derive(Clone, Copy)]
 pub(crate) struct Reserve {
-    /// The bytes that reads may take.
+    /// The reply bytes that reads may use.
     shared: usize,
     /// The reply bytes of the old data that writes have returned.
     used: usize,
@@ -45,13 +51,15 @@ impl Reserve {
     pub const fn beside(shared: usize) -> Reserve {
         Reserve { shared, used: 0 }
     }
-    /// Its size for a command. `GETEX` leaves its value in the store. Writes that skip [`Self::admit`], such as `XREADGROUP`, can use up
-    /// only half, so that an admitted reply always fits.
+    /// The reserved bytes that a command may use. `GETEX` gets none, because it leaves its value in the
+    /// store. Writes that skip [`Self::admit`], such as `XREADGROUP`, can use up only half, so that an
+    /// admitted reply always fits.
     pub fn bytes_for(&self, op: Op, level: u64) -> usize {
         let has_none = level < level::METERING || op.is_read() || op == Op::Getex;
         if has_none { 0 } else { self.shared.min(REPLY_BYTES_MAX) << u8::from(needs_admission(op, level)) }
     }
-    /// What counts as spent before the reply to a command. Discarded replies take time, so too many leave room only for admitted ones.
+    /// The reply bytes that count as spent before this command's reply. Building replies that are then
+    /// discarded takes time too, so after too many of them only admitted writes get reserved space.
     #[cold]
     pub fn spent_before(&self, op: Op, level: u64, replies: &Replies) -> usize {
         match self.bytes_for(op, level) {
@@ -76,7 +84,7 @@ impl Reserve {
             ),
         }))
     }
-    /// The same for a transaction or script that has run, and can be undone.
+    /// Like `admit`, for a transaction or script that has already run and can be undone.
     pub fn admit_whole(&mut self, bytes: usize) -> Outcome {
         let limit = self.limit();
         if limit < bytes {
@@ -92,11 +100,13 @@ impl Reserve {
     pub fn fits(replies: &Replies, bytes: usize) -> bool {
         bytes <= SMALL_BYTES || replies.spent + bytes <= BATCH_REPLIES_MAX
     }
-    /// The rest is left to the replies of other writes.
+    /// The most bytes that admitted replies may use. The rest of the reserve is left to the replies of other
+    /// writes.
     fn limit(&self) -> usize {
         self.shared.min(REPLY_BYTES_MAX).saturating_sub(128 << 10)
     }
-    /// Refuses a transaction as a whole if earlier writes have left so little that its steps could be refused one by one.
+    /// Refuses a transaction as a whole if earlier writes have left so little space that its commands could
+    /// be refused one by one.
     pub fn admit_transaction(&self, level: u64) -> Outcome {
         if !(level::METERING..level::ATOMICITY).contains(&level) || self.used <= REPLY_BYTES_MAX / 2 {
             return Ok(());
@@ -106,7 +116,7 @@ impl Reserve {
             self.used
         )))
     }
-    /// The same for one stored string. A short one always fits.
+    /// Like `admit`, for a reply of one stored string. A short one always fits.
     pub fn admit_value(&mut self, stored: Option<&[u8]>, level: u64) -> Outcome {
         let bytes = stored.map_or(0, <[u8]>::len) + 24;
         if bytes <= SMALL_BYTES { Ok(()) } else { self.admit(bytes, level) }
@@ -123,37 +133,38 @@ fn needs_admission(op: Op, level: u64) -> bool {
 }
 
 impl<'a> Reply<'a> {
-    /// Writes behind what `out` holds. The batch's replies before it took `spent`. It may have `limit` bytes.
+    /// A reply that appends to `out`, and may have at most `limit` bytes. `spent` is the cost of the batch's
+    /// earlier replies.
     pub fn to(out: &'a mut Vec<u8>, spent: usize, limit: usize, version: Version) -> Reply<'a> {
         let left = BATCH_REPLIES_MAX.saturating_sub(spent).max(SMALL_BYTES);
         let limit = limit.max(SMALL_BYTES);
-        let (space, crowded) = (left.min(limit), left < limit);
+        let (space, is_limited_by_batch) = (left.min(limit), left < limit);
         Reply {
             writer: Some(Writer::new(out, version)),
             space,
             spent: 0,
-            crowded,
+            is_limited_by_batch,
             too_long: false,
             counts_looks: true,
             group: None,
         }
     }
-    /// Writes nothing.
+    /// A reply that discards all output.
     pub fn nowhere() -> Reply<'a> {
         Reply {
             writer: None,
             space: REPLY_BYTES_MAX,
             spent: 0,
-            crowded: false,
+            is_limited_by_batch: false,
             too_long: false,
             counts_looks: true,
             group: None,
         }
     }
-    /// An error where the reply is incomplete and must be taken back: it was too long for itself, or for its batch. A command that has
-    /// changed something is never told that it has not.
+    /// Returns an error if the reply exceeded its own limit or that of its batch, in which case the caller
+    /// must remove the partial reply. The error for a write says that the command took effect.
     pub fn whole(&self, is_read: bool) -> Outcome {
-        match (self.too_long, is_read, self.crowded) {
+        match (self.too_long, is_read, self.is_limited_by_batch) {
             (false, ..) => Ok(()),
             (true, true, false) => Err(CommandError::ReplyTooLong { limit: REPLY_BYTES_MAX }),
             (true, true, true) => Err(CommandError::RepliesTooLong { limit: BATCH_REPLIES_MAX }),
@@ -165,25 +176,25 @@ impl<'a> Reply<'a> {
     pub fn is_too_long(&self) -> bool {
         self.too_long
     }
-    /// The reply would pass its limit, so it is not made.
+    /// Marks the reply as too long without writing it.
     pub fn overflow(&mut self) {
         if self.is_wanted() {
             self.spent += std::mem::take(&mut self.space);
             self.too_long = true;
         }
     }
-    /// Whether writing more is of use.
+    /// Whether further output would reach the client.
     pub fn wants_more(&self) -> bool {
         self.is_wanted() && !self.too_long
     }
-    /// So many records or fields were looked at, whether they are part of the reply or not.
+    /// Charges for examining `count` records or fields, whether they are part of the reply or not.
     pub fn looked_at(&mut self, count: usize) {
         if self.counts_looks {
             self.spent += count * LOOK_BYTES;
         }
     }
 
-    /// Writes items for as long as that is of use.
+    /// Writes items until they end, or until further output would not reach the client.
     pub fn each<T>(&mut self, mut items: impl Iterator<Item = T>, mut write: impl FnMut(&mut Self, T)) {
         while self.wants_more()
             && let Some(item) = items.next()
@@ -210,7 +221,7 @@ impl<'a> Reply<'a> {
     pub fn null(&mut self) {
         self.write(8, |w| w.null());
     }
-    /// One string of these pieces. `kind` is its RESP type.
+    /// Writes the concatenation of `pieces` as one string. `kind` is its RESP type marker.
     pub fn joined(&mut self, kind: char, pieces: &[&[u8]]) {
         let len: usize = pieces.iter().map(|piece| piece.len()).sum();
         self.write(len + 24, |w| {
@@ -228,7 +239,7 @@ impl<'a> Reply<'a> {
             None => self.bulk(stored),
         }
     }
-    /// A part of a large value.
+    /// Writes a reference to a byte range of a large value, which the front end then fetches.
     #[cold]
     pub fn large(&mut self, window: Window<'_>) {
         if let Some(group) = self.group {
@@ -273,7 +284,7 @@ impl<'a> Reply<'a> {
     pub fn error(&mut self, text: &str) {
         self.write(text.len() + 3, |w| w.error(text));
     }
-    /// Whether anyone gets the reply. A command's effect must not depend on this.
+    /// Whether a client gets the reply. A command's effect must not depend on this.
     pub fn is_wanted(&self) -> bool {
         self.writer.is_some()
     }

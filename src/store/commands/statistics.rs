@@ -1,4 +1,4 @@
-//! [`Statistics`]: what `INFO` shows of a replica's work.
+//! [`Statistics`]: counts a replica's hits, misses, expiries and evictions for `INFO`.
 
 use crate::table::Table;
 use quorate_resp::batch::Command;
@@ -23,7 +23,7 @@ impl Statistics {
         self.counts[what as usize].update(|count| count + number);
     }
 
-    /// `absent` is that field before the read.
+    /// Counts the hits and misses of a read. `absent` is the value of `self.absent` before the read.
     #[inline]
     pub fn count_read(&self, command: &Command<'_>, absent: u64) {
         let keys = if command.op == quorate_resp::Op::Get { 1 } else { keys_read(command) };
@@ -50,7 +50,7 @@ impl Statistics {
 fn keys_read(command: &Command<'_>) -> u64 {
     match command.op.group() {
         Group::Search | Group::Scripting | Group::Server => 0,
-        // It reports a stale read, which has been counted.
+        // This `TOUCH` only reports the keys of a stale read, which has been counted already.
         _ if command.op == quorate_resp::Op::Touch && command.flags & FLAG_UNLOCKED != 0 => 0,
         _ if command.op.key_layout() == keys::ONE => 1,
         _ => command.keys().count() as u64,

@@ -1,8 +1,10 @@
-//! Runs an entry or a read so that a damaged value leaves no trace, even if no plan had foreseen the value.
+//! Runs an entry or a read so that it can be rolled back if it meets a damaged value on disk, even one that
+//! prefetching did not predict.
 //!
-//! An entry runs after a savepoint, and is undone on this replica alone. Its host then waits for the repair, as for a foreseen value, and
-//! applies the entry again. So the undoing must be exact: records, watches and sessions return, and whatever follows from them is derived
-//! anew, as after loading a snapshot.
+//! An entry runs after a savepoint, and is undone on this replica alone. The host (the agent that drives the
+//! keyspace) then waits for the repair, as it does for a prefetched value, and applies the entry again. So
+//! the rollback must be exact: records, watches and sessions are restored, and all derived state is rebuilt,
+//! as after loading a snapshot.
 
 use super::Keyspace;
 use super::participant::Parts;
@@ -75,16 +77,18 @@ impl Keyspace {
     /// Like [`StateMachine::work_step`]. A step that fails is repeated by the next call.
     pub fn attempt_work_step<M: StateMachine + AsMut<Keyspace>>(machine: &mut M) -> Result<(), Unreadable> {
         let state = &mut machine.as_mut().state;
-        // The other work only deletes, which reads no value.
+        // The other kinds of work only delete, and so read no value.
         state.table.storage.may_unwind = !state.local.search.has_work() && model::has_work(state);
         let outcome = Unreadable::catch(|| machine.work_step());
         machine.as_mut().state.table.storage.may_unwind = false;
         outcome
     }
 
-    /// Runs a step of the indexes. One that meets a damaged value waits like one that had foreseen it.
+    /// Runs a step of the search indexes. A step that meets a damaged value waits for the repair, as if a
+    /// prefetch had failed.
     pub(super) fn attempt_index_step<T>(&mut self, step: impl FnOnce(&mut State) -> T) -> Option<T> {
-        // Loading the indexes again would end a deletion that all replicas must finish.
+        // Do not unwind during an index deletion: reloading the indexes would end it, but all replicas must
+        // finish it.
         let outcome = self.attempt(!self.state.local.search.has_work(), |it| step(&mut it.state));
         if outcome.is_err() {
             self.state.table.drop_loaded();

@@ -1,6 +1,8 @@
-//! Removes what deleted and overwritten data has left in a state, and tells when the next snapshot will hold none of it.
+//! Purges the remains of deleted and overwritten data from a state, and reports when the next snapshot will
+//! be free of them.
 //!
-//! A purge is an entry, so all replicas remove the same. Each replica follows that with [`CompactionBlockers`] of its own.
+//! A *purge* is a log entry, so all replicas remove the same data. Each replica tracks the progress in its
+//! own [`CompactionBlockers`].
 
 use super::Keyspace;
 use crate::commands::scripts;
@@ -16,16 +18,16 @@ use quorate_core::base::{Stamp, level};
 use quorate_core::wire::crdt::VersionVector;
 use quorate_resp::coordination::Id;
 
-/// The steps of freeing pages and chunks that one purge takes.
+/// The maximum number of steps of freeing pages and chunks in one purge.
 const STEPS_MAX: usize = 128;
 
-/// The passes over the separators that this replica has seen.
+/// Counts the passes that this replica has seen over the separator keys in the trees of large collections.
 #[derive(Default)]
 pub(super) struct Passes {
     begun: u64,
-    /// The value of `begun` when one last ended.
+    /// The value of `begun` when a pass last ended.
     ended: u64,
-    /// Whether the last purge has begun one.
+    /// Whether the last purge began a new pass.
     is_fresh: bool,
 }
 
@@ -36,16 +38,18 @@ pub struct CompactionBlockers {
     has_all_members: bool,
 }
 
-/// What goes in one stage may leave more for the later ones.
+/// The stages run in order, because removing data in one stage may leave more for the later stages.
 enum Stage {
-    /// Keys and fields that had expired when the compaction began, and the transactions that were open.
+    /// Waits for the keys and fields that had expired when the compaction began, and for the transactions
+    /// that were open then.
     Expiry(Stamp, Vec<Id>),
-    /// The tombstones among these writes of an eventual group. Peers may delete an expired key too, before they hear that this replica has.
-    /// Their tombstones have arrived when its own are stable, so there are two rounds.
+    /// Waits for the tombstones among these writes of an eventually consistent group. Peers may delete an
+    /// expired key too, before they learn that this replica has. Their tombstones have arrived once this
+    /// replica's are stable, so there are two rounds.
     Tombstones { writes: VersionVector, is_last: bool },
-    /// The pages of deleted collections, which may refer to large values.
+    /// Waits for the pages of deleted collections, which may refer to large values.
     Pages,
-    /// The pass with this number, and these chunks.
+    /// Waits for the pass with this number to end, and for the dead bytes in these chunks to be erased.
     Parts(u64, Vec<u64>),
 }
 
@@ -77,7 +81,8 @@ impl Keyspace {
         }
     }
 
-    /// The stage after this one, or what this one waits for. The last stage has no successor.
+    /// Returns the next stage, or `None` after the last. If the current stage is not finished, the error says
+    /// what it waits for.
     fn next_stage(&self, remains: &CompactionBlockers) -> Result<Option<Stage>, &'static str> {
         let (state, table) = (&self.state, &self.state.table);
         let replica = state.crdt.as_ref().filter(|_| remains.has_all_members);
@@ -131,15 +136,15 @@ impl Keyspace {
         }
     }
 
-    /// Asks for the cold values that a purge will read, like `prefetch`.
+    /// Like `prefetch`, requests the values on disk that a purge will read.
     pub fn prefetch_purge(&self, reads: &mut Reads) {
         if level::ATOMICITY <= self.state.level && reads.readiness() == Readiness::Ready {
             separators::prefetch(&self.state, reads);
         }
     }
 
-    /// Call it right after a purge. Once `remains` have gone, the next checkpoint is full. Until then, the error completes "waits for the
-    /// group".
+    /// Call this right after a purge. Once nothing blocks the compaction, the next checkpoint is made a full
+    /// one. Until then, the error is a phrase that completes the message "waits for the group".
     pub fn finish_purge(&mut self, remains: &mut CompactionBlockers) -> Result<(), &'static str> {
         while let Some(next) = self.next_stage(remains)? {
             remains.stage = next;
@@ -163,7 +168,7 @@ impl Keyspace {
         matches!(remains.stage, Stage::Parts(pass, _) if self.passes.ended < pass)
     }
 
-    /// Whether it may hold deleted data that purges at this feature level leave.
+    /// Whether the keyspace may hold deleted data that purges at this feature level do not erase.
     pub fn has_unerasable_remains(&self) -> bool {
         let (state, table) = (&self.state, &self.state.table);
         state.level < level::ATOMICITY

@@ -1,4 +1,7 @@
-//! Large values for the embedded engine. It has no front end that fetches chunks later, so it reads them at once, and needs no holds.
+//! Stores and reads large values for the embedded engine.
+//!
+//! The engine has no front end that fetches chunks later, so it reads them at once. It therefore needs no
+//! *holds*, which keep the chunks of a deleted value for a reader.
 
 use super::Keyspace;
 use crate::commands::types::blob::{self, Builder, collect};

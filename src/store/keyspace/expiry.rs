@@ -29,7 +29,7 @@ impl Keyspace {
         if op.is_internal() {
             return false;
         }
-        // These choose their keys while they run.
+        // These commands choose their keys while they run.
         if op.key_layout() == keys::EVERY
             || op.group() == Group::Search
             || matches!(op, Op::EvalRo | Op::EvalshaRo)

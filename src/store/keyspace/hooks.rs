@@ -1,4 +1,5 @@
-//! What the apply agent connects to a keyspace, and the work that it drives between entries.
+//! The hooks through which the apply agent attaches listeners to a keyspace, and drives exports and resize
+//! copies between entries.
 
 use super::Keyspace;
 use crate::commands::resize::source::{self, CopyOrder, CopyStep};
@@ -14,7 +15,7 @@ use quorate_resp::acl::Listener;
 use std::sync::Arc;
 
 impl Keyspace {
-    /// Tells `listener` the users now, and from now on every change of them.
+    /// Sends the current users to `listener`, and from now on every change to them.
     pub fn publish_users(&mut self, listener: Arc<dyn Listener>) {
         self.state.entry.access.listener = Some(listener);
         publish(&self.state);
@@ -22,11 +23,12 @@ impl Keyspace {
 }
 
 impl Keyspace {
-    /// If the group is eventual, its store passes the packets for its core to `packets` from now on.
+    /// In an eventually consistent group, makes the store pass the packets for its protocol core to `packets`
+    /// from now on.
     pub fn send_packets_to(&mut self, packets: &Packets) {
         self.state.crdt.iter_mut().for_each(|replica| replica.packets = Some(packets.clone()));
     }
-    /// `None` unless the group is eventual.
+    /// Returns `None` unless the group is eventually consistent.
     #[inline]
     pub fn merge_statistics(&self) -> Option<Statistics> {
         let replica = self.state.crdt.as_ref()?;
@@ -57,25 +59,25 @@ impl Keyspace {
 }
 
 impl Keyspace {
-    /// Names who gets the statistics.
+    /// Sets the observer that receives the statistics, and sends it the current ones.
     pub fn report_to(&mut self, observer: Arc<dyn quorate_resp::statistics::Observer>) {
         self.state.local.statistics.observer = Some(observer);
         self.report_statistics();
     }
 
-    /// Passes on the statistics.
+    /// Sends the current statistics to the observer.
     pub fn report_statistics(&self) {
         self.state.local.statistics.report(&self.state.table);
     }
 
-    /// Begins to copy the group for a resize, or with `None` ends that.
+    /// Begins to copy the group for a resize. `None` ends the copy.
     pub fn set_copy(&mut self, order: Option<CopyOrder>) {
         match order {
             Some(order) => source::begin(&mut self.state, order, Default::default()),
             None => source::end(&mut self.state),
         }
     }
-    /// Copies about one piece.
+    /// Copies about one batch of records for the resize.
     pub fn copy_step(&mut self) -> CopyStep {
         // The records are consistent only between entries.
         if self.has_work() {

@@ -1,4 +1,4 @@
-//! The steps that a host gives to a keyspace's searches and indexes.
+//! The incremental work on searches and search indexes, which the keyspace's host runs in bounded steps.
 
 use super::Keyspace;
 use crate::commands::search::Budget;
@@ -32,7 +32,8 @@ impl Keyspace {
         std::mem::take(&mut self.state.local.search.garbage)
     }
 
-    /// Does a bounded step of what the searches in `batch` need. Call it with the same batch until that is ready, and then execute it.
+    /// Does a bounded step of the work that the searches in `batch` need. Call it with the same batch until
+    /// the result is ready, and then execute the batch.
     #[inline]
     pub fn prepare(&mut self, batch: &[u8], kind: BatchKind) -> Prepared {
         let State { local: LocalCaches { search, .. }, table, .. } = &mut self.state;
@@ -59,52 +60,54 @@ impl Keyspace {
         !self.state.local.search.indexes.is_empty()
     }
 
-    /// What the last `prepare` or `index_step` has stopped for, if it has not done its share of work.
+    /// What the last `prepare` or `index_step` is waiting for, if it stopped before using its budget.
     #[inline]
     pub fn take_index_wait(&mut self) -> Option<Readiness> {
         self.state.local.search.wait.take()
     }
 
-    /// The read batch of the last `prepare` is not going to be executed.
+    /// Abandons the read batch of the last `prepare`, which will not be executed.
     pub fn abandon_read(&mut self) {
         self.state.local.search.abandon_read();
     }
 
-    /// Tells `prepare` the memory limit of the next entry, and whether that evicts keys or finds a node full.
+    /// Tells `prepare` the memory limit of the next entry. `is_strict` means that the entry evicts keys or
+    /// finds a node full.
     pub fn expect_limit(&mut self, bytes: u64, is_strict: bool) {
         self.state.local.search.is_tight =
             is_strict || 0 < bytes && bytes / 4 * 3 < self.state.table.used_memory();
     }
 
-    /// The changes to a graph that are in progress, or else the next.
+    /// Returns the HNSW graph update in progress, or else the next one.
     #[inline]
     pub fn graph_work(&mut self) -> Option<GraphWork> {
         let search = &mut self.state.local.search;
         search.is_graph_behind.then(|| search.graph_work(&self.state.table)).flatten()
     }
 
-    /// Whether `graph_work` may find some, now or when an index is built.
+    /// Whether `graph_work` may find work, now or when an index is built.
     pub fn has_graph_work(&self) -> bool {
         self.state.local.search.is_graph_behind
     }
 
-    /// The next index that is worth saving. `is_occasion` says that the group is idle, or has begun a checkpoint.
+    /// Returns an image of the next index that is worth saving. `is_occasion` means that the group is idle,
+    /// or has begun a checkpoint.
     pub fn index_image(&mut self, is_occasion: bool) -> Option<IndexImage> {
         self.state.local.search.image(&mut self.state.table, self.state.now, is_occasion)
     }
 
-    /// It changes when `index_ids` may have.
+    /// A counter that changes whenever `index_ids` may have changed.
     #[inline]
     pub fn index_generation(&self) -> u64 {
         self.state.local.search.generation
     }
 
-    /// The ids of its search indexes.
     pub fn index_ids(&self) -> Vec<IndexId> {
         self.state.local.search.indexes.values().map(|index| index.schema.id).collect()
     }
 
-    /// One index could not be saved. With `None` all files are erased, and later ones must lack what is deleted by now.
+    /// Forgets that the index `only` was saved, because saving it failed. `None` means that all index files
+    /// are erased, and later files must not contain data that has been deleted by now.
     pub fn forget_saved_indexes(&mut self, only: Option<IndexId>) {
         self.state.local.search.forget_saved(only);
     }
@@ -114,7 +117,7 @@ impl Keyspace {
         self.state.local.search.set_hold(hold);
     }
 
-    /// Call it while the indexes are held.
+    /// Adopts an index that was loaded from a file. Call it only while `hold_indexes` postpones the building.
     pub fn adopt_index(&mut self, saved: SavedIndex) {
         self.state.local.search.adopt(saved);
     }

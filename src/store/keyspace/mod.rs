@@ -48,9 +48,10 @@ use quorate_resp::coordination::Id;
 use quorate_resp::events::Events;
 use std::sync::Arc;
 
-/// Expired keys that an entry frees, in addition to as many as its commands can create. The rest stay invisible until later entries.
+/// How many expired keys an entry frees, in addition to as many as its commands can create. The rest stay
+/// invisible until later entries.
 const PURGED_PER_ENTRY: usize = 64;
-/// An entry without commands has time for more.
+/// An entry without commands has time to free more.
 const PURGED_PER_EMPTY: usize = 4096;
 /// Creating a key that expires takes at least this many bytes of commands.
 const EXPIRING_BYTES_MIN: usize = 24;
@@ -64,24 +65,24 @@ pub struct Keyspace {
     authority: Option<Authority>,
     /// The digest of the sessions, watches and routing, for the digest in progress.
     preamble_digest: Digest,
-    /// The operator's key that is in force for the running entry, if the group's members name one.
+    /// The operator key that is in force for the running entry, if the group's membership specifies one.
     operator: Option<VerifyingKey>,
     parts: Parts,
-    /// The time of the running entry, which commands do not see while a resize fills the group.
+    /// The timestamp of the running entry. Commands do not see it while a resize imports keys into the group.
     log_time: Stamp,
     announcement: Option<(Announce, Option<Arc<()>>)>,
     notify: Option<Notify>,
-    /// The transactions that an offline restore has yet to finish, each with its program once the commit has removed the part.
+    /// The transactions that an offline restore has yet to finish. Each has a copy of its program once the
+    /// commit has removed this group's part.
     unfinished: SortedMap<Id, Vec<u8>>,
     /// What the next snapshot is for.
     purpose: storage::SnapshotPurpose,
-    /// What `set_full` has said of the next entry.
+    /// The value that `set_full` has set for the next entry.
     is_full: bool,
     passes: compaction::Passes,
 }
 
 impl Keyspace {
-    /// An empty keyspace.
     pub fn new(options: Options) -> Keyspace {
         let state = State::new(options.group, Table::new(options.key, options.bucket_bits));
         Keyspace {
@@ -113,7 +114,7 @@ impl Keyspace {
             self.state.routing = Routing::of(genesis, class);
         }
     }
-    /// Takes the fault model of a class whose protocol may differ from that of the class which the group has joined.
+    /// Updates the fault model, because the class's protocol may have changed since `join_class`.
     pub fn follow_protocol(&mut self, fault_model: FaultModel) {
         let FaultModel { is_byzantine, operator } = fault_model;
         self.state.local.search.is_compared = is_byzantine;
@@ -233,7 +234,8 @@ impl Keyspace {
             return audit::commands::execute(&mut self.state, frame, false, Some(replies));
         }
         if self.state.is_importing {
-            // Only a stale read can get here, and this state was never the class's.
+            // Only a stale read can get here. The partly imported state was never a valid state of the class,
+            // so the read is refused.
             return Frames::new(batch).for_each(|_| refuse(replies, &self.state.routing.frozen_error()));
         }
         self.state.local.search.begin_read();
@@ -251,8 +253,8 @@ impl Keyspace {
         reads.finish(&mut self.state.table);
     }
 
-    /// The next command that the feature level allows. At level 1 any other ends the batch, as it does on replicas of release 0.1.0.
-    /// Above, it gets an error and the batch continues.
+    /// Returns the next command that the feature level allows. At level 1 any other command ends the batch,
+    /// as it does on replicas of release 0.1.0. At higher levels it gets an error and the batch continues.
     #[inline(always)]
     fn next_command<'a>(
         &mut self,
@@ -279,13 +281,15 @@ impl Keyspace {
         }
     }
 
-    /// Makes the next digest read one of `shares` of the records again. Returns false if that share is empty.
+    /// Divides the records into `shares` parts, and makes the next digest hash part `share` again. Returns
+    /// false if that part is empty.
     pub fn rehash(&mut self, share: usize, shares: usize) -> bool {
         self.state.table.rehash(share, shares)
     }
 }
 
-/// The list of all fields of the users after a `SETACL` with these arguments, for the operator of a zero-trust cluster to sign.
+/// Applies a `SETACL` with arguments `argv` to the users' encoded `fields`, and returns all resulting fields,
+/// for the operator of a zero-trust cluster to sign.
 pub fn edit_users(
     fields: &[u8],
     argv: &[Vec<u8>],

@@ -1,4 +1,9 @@
-//! What a host needs to keep a keyspace's long values on disk: prefetching, eviction and checkpoints.
+//! The interface through which a host keeps a keyspace's long values on disk: prefetching, eviction and
+//! checkpoints.
+//!
+//! A value is *cold* if it is on disk only. In a *separated* state, digests and snapshots have a *stub*,
+//! which refers to the value by its digest, in place of each long value. A snapshot with stubs is called a
+//! *checkpoint* here.
 
 use super::Keyspace;
 use crate::commands::resize::target;
@@ -18,15 +23,16 @@ use std::sync::Arc;
 /// Why a snapshot is taken.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum SnapshotPurpose {
-    /// It stands alone.
+    /// A snapshot that does not depend on an earlier one.
     #[default]
     Export,
-    /// It is kept, and may be a delta on the last.
+    /// A snapshot that the replica keeps. It may be a delta on the previous one.
     Incremental,
 }
 
 impl Keyspace {
-    /// Stores long values in `values` from feature level 5 on. All replicas of a group must do so, or none. Eventual groups do not.
+    /// Stores long values in `values` from feature level 5 on. All replicas of a group must do so, or none.
+    /// Eventually consistent groups do not.
     pub fn use_values(&mut self, values: &Arc<Values>, level: u64) {
         if self.state.crdt.is_none() && self.state.table.storage.disk.is_none() {
             (self.state.table.storage.disk, self.state.level) =
@@ -42,7 +48,8 @@ impl Keyspace {
         table
     }
 
-    /// Whether it has long values that the next entry at this feature level will allow to move to disk.
+    /// Whether the keyspace has long values that the next entry at this feature level will allow to move to
+    /// disk.
     #[inline]
     pub fn awaits_separation(&self, level: u64) -> bool {
         let storage = &self.state.table.storage;
@@ -63,7 +70,7 @@ impl Keyspace {
         self.state.table.storage.long_bytes()
     }
 
-    /// The memory that the cache could use for it.
+    /// The memory that the long values would take if all were cached.
     #[inline]
     pub fn cacheable_bytes(&self) -> u64 {
         let storage = &self.state.table.storage;
@@ -90,13 +97,14 @@ impl Keyspace {
         step
     }
 
-    /// About the bytes of a full checkpoint. `None` if the state is not separated.
+    /// The approximate size of a full checkpoint. `None` if the state is not separated.
     pub fn bytes_with_stubs(&self) -> Option<u64> {
         let table = &self.state.table;
         table.storage.is_separated.then(|| table.memory() - table.storage.long_bytes())
     }
 
-    /// Asks for the cold values that a batch will read. Call it with the same `reads` until they are ready, and keep those until it has run.
+    /// Requests the cold values that a batch will read. Call it with the same `reads` until they are ready,
+    /// and keep `reads` until the batch has run.
     pub fn prefetch(&mut self, batch: &[u8], runs_reads: bool, reads: &mut Reads) -> Readiness {
         let readiness = reads.readiness();
         if readiness != Readiness::Ready {
@@ -120,20 +128,22 @@ impl Keyspace {
         readiness
     }
 
-    /// Evicts values while the cache is full, for about `budget` bytes of work. Returns the rest of it, and whether the next group is due.
+    /// Evicts values while the cache is full, for about `budget` bytes of work. Returns the remaining budget,
+    /// and whether the host should move on to the next group.
     pub fn evict(&mut self, budget: usize) -> (usize, bool) {
         self.state.table.keep_loaded();
         self.state.table.evict(budget)
     }
 
-    /// Passes on the references that the state no longer has. A checkpoint of `slot` or later will not need them.
+    /// Tells the value store which references the state has dropped. A checkpoint of `slot` or later will not
+    /// need them.
     #[inline]
     pub fn retire_values(&mut self, slot: Slot) {
         self.state.table.keep_loaded();
         self.state.table.retire(slot);
     }
 
-    /// It applies to the next snapshot only.
+    /// Sets the purpose of the next snapshot only.
     pub fn set_snapshot_purpose(&mut self, purpose: SnapshotPurpose) {
         self.purpose = purpose;
     }

@@ -1,4 +1,5 @@
-//! State transfer for the keyspace: its ranges are the buckets, and its manifest is an [`Manifest`].
+//! Implements state transfer for the keyspace. The ranges that replicas fetch are its buckets, and a
+//! [`Manifest`] lists their digests.
 
 use super::Keyspace;
 use crate::error::Damage;

@@ -20,7 +20,7 @@ use quorate_resp::command::keys;
 use quorate_resp::coordination::{FROZEN, KEYS_MOVED};
 use std::sync::Arc;
 
-/// The longest encoding. The fences are a part of some catalog.
+/// The maximum encoded size: one catalog, and fences that are a subset of a catalog.
 pub(crate) const ENCODED_BYTES_MAX: usize = 2 * CATALOG_BYTES_MAX;
 const HAS_WRITERS: u16 = 1 << 15;
 
@@ -33,11 +33,13 @@ const HAS_WRITERS: u16 = 1 << 15;
 pub(crate) struct Routing {
     /// The version of the catalog that the fences come from.
     pub(crate) version: u64,
-    /// Invariant: sorted, and none begins with another. The empty one freezes the group.
+    /// Invariant: sorted, and none begins with another. An empty prefix fences all keys, which freezes the
+    /// group.
     pub(crate) fences: Vec<String>,
     /// Invariant: its version is `version`.
     pub(crate) catalog: Option<Arc<Catalog>>,
-    /// Present in a zero-trust cluster. They apply while the group is Byzantine-tolerant.
+    /// The native clients that may write, in a zero-trust cluster. The restriction applies while the group is
+    /// Byzantine-tolerant.
     pub(crate) writers: Option<Box<Writers>>,
 }
 
@@ -91,7 +93,7 @@ impl Routing {
         CommandError::text(if has_no_keys { KEYS_MOVED } else { FROZEN })
     }
 
-    /// A fence around some key that begins with `prefix`.
+    /// Returns a fence that covers some key that begins with `prefix`.
     pub fn overlapping_fence(&self, prefix: &[u8]) -> Option<&String> {
         self.fence_of(prefix)
             .or_else(|| self.fences.iter().find(|fence| fence.as_bytes().starts_with(prefix)))
@@ -102,7 +104,7 @@ impl Routing {
         self.fences[..after].last().filter(|prefix| key.starts_with(prefix.as_bytes()))
     }
 
-    /// Its bytes; none if it is empty.
+    /// An empty `Routing` is encoded as no bytes.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         if self.is_empty() {
@@ -156,7 +158,7 @@ pub(crate) const MEASURE: u8 = 248;
 
 pub(crate) const CONFLICT: &str = "CONFLICT";
 
-/// The internal command that is the whole of `batch`, if the feature level allows it.
+/// Returns the internal command if `batch` consists of exactly one, and the feature level allows it.
 #[inline]
 pub(crate) fn only_in(batch: &[u8], level: u64) -> Option<Frame<'_>> {
     let level_min = match *batch.first()? {

@@ -1,4 +1,9 @@
 //! [`Procedure`]: carries out a change of the catalog, or one step of it, as calls to groups. It does no I/O and has no clock.
+//!
+//! A *fence* is a key prefix that a group refuses. A *preparation* sets the fences of a class's groups, or
+//! scans them for keys, before the next version is published, and its result is a *finding*. When a prefix is
+//! handed over to other groups, its *horizon* is the newest time in the id of a client whose commands may
+//! have run in the former groups.
 
 use super::{CONFLICT, FENCE, FIND, GET, SET};
 use bytes::Bytes;
@@ -24,7 +29,6 @@ const PEEK: u8 = Op::Peek as u8;
 /// A batch of one command for a group. Sending it more than once does no harm.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Call {
-    /// The group that executes it.
     pub group: GroupId,
     /// The batch, in `resp::batch` form.
     pub batch: Bytes,
@@ -35,9 +39,9 @@ pub struct Call {
 /// The result of a procedure.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Outcome {
-    /// The newest committed catalog that it saw.
+    /// The newest committed catalog that the procedure saw.
     pub catalog: Arc<Catalog>,
-    /// For [`Procedure::prepare`], unless the catalog has another version than the expected one.
+    /// The result of [`Procedure::prepare`]. `None` if the catalog does not have the expected version.
     pub finding: Option<Finding>,
     /// Whether a change had anything to do.
     pub has_changed: bool,
@@ -59,7 +63,6 @@ pub enum ProcedureError {
     /// A call has failed.
     #[error("group {} {}; repeat the command once that group serves", .group.0, describe(*.failure))]
     Unavailable {
-        /// The group that was called.
         group: GroupId,
         /// Why the call has no reply.
         failure: Failure,
@@ -67,7 +70,6 @@ pub enum ProcedureError {
     /// A group has replied with an error.
     #[error("group {} answered: {reply}", .group.0)]
     Rejected {
-        /// The group that was called.
         group: GroupId,
         /// The beginning of its reply.
         reply: String,
@@ -78,18 +80,18 @@ pub enum ProcedureError {
 /// until there is an [`outcome`](Self::outcome). At most one call per group is open. A failed call is not retried here.
 pub struct Procedure {
     goal: Goal,
-    /// The newest committed catalog that it has seen; at first, version 0.
+    /// The newest committed catalog seen so far; at first, version 0.
     current: Arc<Catalog>,
     operator: Option<SigningKey>,
     dealing_seed: Option<[u8; 32]>,
     phase: Phase,
-    /// Calls that are not yet taken.
+    /// The calls that `next_call` has not yet returned.
     ready: VecDeque<Call>,
     /// The opcode of the ready or open call of each group. Invariant: at most `CALLS_OPEN_MAX`.
     open: SortedMap<GroupId, u8>,
     /// The first error of this phase. It takes effect when no call is open.
     error: Option<ProcedureError>,
-    /// Follows the present preparation, if that finds nothing.
+    /// The inquiry that follows the current preparation, if its finding is `Clear`.
     inquiry: Option<Inquiry>,
     horizon: Stamp,
     outcome: Option<Result<Outcome, ProcedureError>>,
@@ -99,14 +101,15 @@ pub struct Procedure {
 struct Inquiry {
     groups: Range<u32>,
     question: &'static [u8],
-    /// A class without a quorum can be dropped all the same.
+    /// Whether a failed call is tolerated, so that a class without a quorum can still be dropped.
     may_fail: bool,
-    /// What is added to each answer.
+    /// The margin that is added to each answer.
     lead_ms: u64,
 }
 
 impl Inquiry {
-    /// Stands in for groups that cannot be asked, whose clients' clocks may be `lead_ms` ahead.
+    /// Asks group 1 for its time, as a substitute for groups that cannot be asked. Their clients' clocks may
+    /// be `lead_ms` ahead.
     fn of_time(lead_ms: u64) -> Inquiry {
         Inquiry { groups: GROUP_ONE.0..GROUP_ONE.0 + 1, question: PEEK_TIME, may_fail: false, lead_ms }
     }
@@ -139,7 +142,7 @@ enum Goal {
 }
 
 enum Phase {
-    /// Reading the catalog. A group had other fences than those of the version in `disputed`.
+    /// Reading the catalog. `disputed` is a catalog version whose fences differed from those of some group.
     Reading {
         disputed: Option<u64>,
     },
@@ -247,7 +250,7 @@ impl Procedure {
         }
     }
 
-    /// `None` for a reply that the command gives only on an error.
+    /// Processes a reply. Returns `None` if the reply is an error or unexpected.
     fn take(&mut self, group: GroupId, opcode: u8, bytes: &[u8]) -> Option<()> {
         match (&mut self.phase, opcode, Reply::parse(bytes)?) {
             (Phase::Reading { .. }, _, Reply::Null) if self.current.version == 0 => {}
@@ -282,7 +285,7 @@ impl Procedure {
             _ => None,
         };
         match (finding, self.error.take()) {
-            // One key decides, whatever the other partitions hold.
+            // Finding one key decides the result, whatever the other partitions hold.
             (Some(key @ Finding::Key(_)), _) => self.prepared(key),
             (_, Some(error)) => Err(error),
             // Most often the group is right and `current` is out of date.
@@ -345,7 +348,8 @@ impl Procedure {
         change.note_horizon(self.horizon);
         let mut next = change.next_version(&self.current, finding)?;
         if let Some(seed) = &self.dealing_seed {
-            // With an invalid signing key the dealing is missing, and the nodes refuse this version.
+            // If a signing key is invalid, the threshold keys are not dealt, and the nodes refuse this
+            // version.
             let _ = next.deal(seed);
         }
         if self.current.needs_signature(&next) {
@@ -405,7 +409,7 @@ impl Procedure {
 
     fn call(&mut self, group: GroupId, opcode: u8, batch: Bytes) {
         assert!(self.open.insert(group, opcode).is_none(), "one call per group");
-        // A read would see the time of the last entry.
+        // `PEEK` goes through the log, because a read would see only the time of the last entry.
         self.ready.push_back(Call { group, batch, is_write: matches!(opcode, SET | FENCE | PEEK) });
     }
 }

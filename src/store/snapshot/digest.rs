@@ -23,7 +23,7 @@ fn watches_digest(sessions: Digest, watches: &Watches) -> Digest {
     Digest::of(&bytes)
 }
 
-/// The digest of a state, from those of its head and its records.
+/// Combines the digests of a state's preamble and of its records.
 pub(crate) fn state_digest(preamble: Digest, records: Digest) -> Digest {
     let mut bytes = b"quorate state".to_vec();
     bytes.extend_from_slice(&preamble.0);

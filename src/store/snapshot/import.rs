@@ -46,14 +46,14 @@ pub struct Imported {
     failure: Option<io::Error>,
 }
 
-/// A key for Redis: the name of its type, and its value if Redis has that type.
+/// A key to export to Redis, the name of its type, and its value if Redis has that type.
 type RedisKey = (rdb::Key, &'static str, Option<rdb::write::Value>);
 
 /// What [`Imported::stream_to_redis`] yields.
 pub enum RedisPart {
     /// A key with its value, or with the beginning of a large one.
     Key(RedisKey),
-    /// It continues the last key's value.
+    /// The next part of the last key's value.
     More(rdb::write::Value),
 }
 
@@ -131,7 +131,7 @@ impl Imported {
         self.table.keys()
     }
 
-    /// If any long value has left memory, makes all of them durable. The snapshot then only names them.
+    /// If any long value has left memory, makes all of them durable. The snapshot then only refers to them.
     pub fn write_values(&mut self) -> io::Result<()> {
         self.failure.take().map_or(Ok(()), Err)?;
         if self.table.storage.has_cold() {
@@ -147,7 +147,7 @@ impl Imported {
         Ok(())
     }
 
-    /// The same in bounded memory. A large collection comes in parts.
+    /// Passes all keys to `put` in Redis's format, within bounded memory. A large collection comes in parts.
     pub fn stream_to_redis<E>(&mut self, mut put: impl FnMut(RedisPart) -> Result<(), E>) -> Result<(), E> {
         for bucket in 0..self.table.bucket_count() {
             for at in 0..self.table.bucket(bucket).len() {
@@ -192,7 +192,8 @@ impl Imported {
         (redis_key(record), record.type_name(), value.ok())
     }
 
-    /// The batches that bring its keys into the new groups of a class. `keeps` chooses the keys, and `contents` counts them.
+    /// Returns the source of the batches that bring these keys into the new groups of a class. `keeps`
+    /// chooses the keys, and `contents` counts them.
     pub fn into_source<'a>(
         self,
         order: RestoreOrder<'a>,
@@ -202,7 +203,7 @@ impl Imported {
         BackupSource::new((self.table, self.stamp), order, keeps, contents)
     }
 
-    /// The commands that create its indexes.
+    /// The commands that create the state's search indexes.
     pub fn index_commands(&self) -> Vec<Vec<Vec<u8>>> {
         crate::commands::search::creating_commands(&self.table)
     }

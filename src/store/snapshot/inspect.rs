@@ -1,4 +1,4 @@
-//! Reads a snapshot's bytes offline and checks them, without making a state of them.
+//! Reads and checks a snapshot's bytes offline, without building a state from them.
 
 use super::load::{Parser, Sink};
 use crate::Options;
@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 /// What a snapshot holds.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Summary {
-    /// How it begins; `None` in an empty file.
+    /// The snapshot's header; `None` in an empty file.
     pub header: Option<Header>,
     /// Bytes read.
     pub bytes: u64,
@@ -42,19 +42,20 @@ pub struct Summary {
     pub streams: u64,
     /// The pages of large collections.
     pub pages: u64,
-    /// The records of named commands, large values and pages, which clients do not see.
+    /// The records that clients do not see: those of large values, pages, and commands that a client has
+    /// named for deduplication.
     pub hidden: u64,
     /// Fields of all hashes, models and version histories.
     pub fields: u64,
     /// Keys with a deadline.
     pub deadlines: u64,
-    /// Keys whose deadline the snapshot's stamp has reached.
+    /// Keys that have expired at the snapshot's timestamp.
     pub expired: u64,
     /// Logical bytes.
     pub memory: u64,
     /// Buckets that are not empty.
     pub buckets: u64,
-    /// Records of the fullest bucket.
+    /// The number of records in the fullest bucket.
     pub bucket_records_max: u64,
     /// Bytes of the longest string or field value.
     pub value_bytes_max: u64,
@@ -75,11 +76,11 @@ pub struct Inspection {
 }
 
 impl Inspection {
-    /// Checks all that can be checked without the cluster's hash key, of any group.
+    /// Accepts a snapshot of any group, and checks everything that does not need the cluster's hash key.
     pub fn of_any() -> Inspection {
         Inspection { parser: Parser::new(), counter: Counter::default() }
     }
-    /// Checks that it is the snapshot `id`, and could be loaded by a store with these options.
+    /// Also checks that the snapshot is `id`, and could be loaded by a store with these options.
     pub fn of(id: SnapshotId, options: &Options) -> Inspection {
         let key_check = key_check(&options.key.hasher());
         let wanted = Some(Wanted { id, bits: options.bucket_bits, key_check });
@@ -90,15 +91,16 @@ impl Inspection {
         self.counter.summary.bytes += chunk.len() as u64;
         self.parser.feed(chunk, &mut self.counter)
     }
-    /// The digests and lengths of the long values that a checkpoint has named since the last call. The first call starts listing them.
+    /// Returns the digests and lengths of the long values that the snapshot's stubs have referred to since
+    /// the last call. The first call starts collecting them.
     pub fn take_values(&mut self) -> Vec<(ValueDigest, u32)> {
         self.counter.stubs.replace(Vec::new()).unwrap_or_default()
     }
-    /// How it begins, once that has been fed.
+    /// The snapshot's header, once it has been fed.
     pub fn header(&self) -> Option<Header> {
         self.counter.summary.header
     }
-    /// What a core must know of it, once its header is known.
+    /// The metadata that a protocol core needs about the snapshot. It is valid once the header has been fed.
     pub fn snapshot_meta(&self) -> SnapshotMeta {
         self.counter.meta.clone()
     }
@@ -109,7 +111,7 @@ impl Inspection {
     }
 }
 
-/// Reads a whole snapshot. `progress` hears after each chunk how many bytes have been read.
+/// Reads a whole snapshot. After each chunk, `progress` is called with the number of bytes read so far.
 pub fn snapshot<C: AsRef<[u8]>>(
     chunks: impl IntoIterator<Item = C>,
     mut progress: impl FnMut(u64),
@@ -140,7 +142,7 @@ pub(crate) struct Counter {
 }
 
 impl Counter {
-    /// Counts a collection, a page or a stub.
+    /// Counts a collection, a page or a stub (a reference to a long value on disk).
     pub fn count(&mut self, record: &Record) {
         self.key(record.key(), record.deadline());
         *self.count_of(record.kind()) += 1;

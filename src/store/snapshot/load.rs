@@ -1,4 +1,8 @@
-//! Reads a snapshot: [`Parser`] knows the bytes, [`Loader`] makes a state of them. Every byte is checked; none can make it panic.
+//! Reads a snapshot: [`Parser`] decodes the bytes, and [`Loader`] builds a state from them. Every byte is
+//! checked, and no input can cause a panic.
+//!
+//! A *checkpoint* here is a snapshot in which each long value is replaced by a *stub*, a reference to the
+//! value on disk.
 
 use crate::error::Damage;
 use crate::routing::{self, Routing};
@@ -15,16 +19,16 @@ use quorate_core::wire::hop::SnapshotId;
 /// A record whose fields are still being read.
 pub(crate) type PartialRecord = (Place, Box<[u8]>, Kind, Stamp, Fields);
 
-/// Who takes what a [`Parser`] finds.
+/// Receives the items that a [`Parser`] decodes.
 pub(crate) trait Sink {
     fn header(&mut self, header: &Header, sessions: Sessions) -> Result<(), Damage>;
-    /// Precedes `header` in a checkpoint.
+    /// Called before `header` if the snapshot is a checkpoint.
     fn stubs(&mut self) -> Result<(), Damage> {
         Ok(())
     }
-    /// Follows `header`.
+    /// Called after `header`.
     fn watches(&mut self, _watches: Watches) {}
-    /// Follows `watches`.
+    /// Called after `watches`.
     fn routing(&mut self, _routing: Routing) {}
     fn bucket(&mut self, number: u32);
     fn string(&mut self, key: &[u8], value: &[u8], deadline: Stamp) -> Result<(), Damage>;
@@ -32,12 +36,13 @@ pub(crate) trait Sink {
     fn hash(&mut self, key: &[u8], kind: Kind, deadline: Stamp) -> Result<(), Damage>;
     /// A collection, a page or a stub.
     fn record(&mut self, record: Record) -> Result<(), Damage>;
-    /// A field of the last hash; `last` for its last. False if the hash has it already.
+    /// Receives a field of the current hash. `last` marks its final field. Returns false if the field is a
+    /// duplicate.
     fn field(&mut self, name: &[u8], value: &[u8], last: bool) -> bool;
-    /// No more buckets come.
+    /// Called after the last bucket.
     fn trailer(&mut self) {}
     fn totals(&self) -> (u64, u64);
-    /// The bytes of what was found last.
+    /// Receives the raw bytes of the item that was just decoded.
     fn bytes(&mut self, _bytes: &[u8]) {}
 }
 
@@ -50,21 +55,22 @@ enum Expect {
     End,
 }
 
-/// Cuts a snapshot's bytes, in chunks of any size, into what they mean.
+/// An incremental parser for a snapshot that arrives in chunks of any size.
 pub(crate) struct Parser {
     expect: Expect,
-    /// Bytes that are not yet understood.
+    /// The bytes that are not yet parsed.
     buffer: Vec<u8>,
-    /// Bytes before `buffer`.
+    /// The offset of `buffer` in the snapshot.
     at: u64,
     hasher: blake3::Hasher,
     seen: Option<Bits>,
     has_stubs: bool,
-    /// The last key of the bucket.
+    /// The previous key in the current bucket.
     last_key: Option<Vec<u8>>,
 }
 
-/// A cursor over the bytes of one unit; `None` when there are too few.
+/// A cursor over the bytes of one item, such as a header or a record. Its methods return `None` when there
+/// are too few bytes.
 struct Unit<'a> {
     bytes: &'a [u8],
     used: usize,
@@ -89,7 +95,7 @@ impl<'a> Unit<'a> {
     }
 }
 
-/// What came of reading a unit: `None` when more bytes are needed.
+/// The result of parsing one item. `None` means that more bytes are needed.
 type Read<T> = Result<Option<T>, Damage>;
 
 macro_rules! need {
@@ -114,7 +120,7 @@ impl Parser {
         }
     }
 
-    /// Takes the next bytes.
+    /// Parses the next bytes.
     pub fn feed(&mut self, chunk: &[u8], sink: &mut impl Sink) -> Result<(), Damage> {
         let mut buffer = std::mem::take(&mut self.buffer);
         buffer.extend_from_slice(chunk);
@@ -143,7 +149,7 @@ impl Parser {
         Ok(())
     }
 
-    /// There are no more bytes.
+    /// Ends the input. Fails if the snapshot is incomplete.
     pub fn finish(&self) -> Result<(), Damage> {
         if self.expect == Expect::End {
             Ok(())
@@ -335,7 +341,8 @@ pub struct Loader {
 }
 
 impl Loader {
-    /// Expects the snapshot `id` of a store like that of the empty `table`.
+    /// Creates a loader that expects the snapshot `id`, with the bucket count and hash key of the empty
+    /// `table`.
     pub(crate) fn new(id: SnapshotId, table: Table) -> Loader {
         let builder = Builder {
             wanted: id,
@@ -348,7 +355,7 @@ impl Loader {
         };
         Loader { parser: Parser::new(), builder }
     }
-    /// Takes the next bytes.
+    /// Loads the next bytes.
     pub(crate) fn feed(&mut self, chunk: &[u8]) -> Result<(), Damage> {
         self.parser.feed(chunk, &mut self.builder)
     }
@@ -357,7 +364,8 @@ impl Loader {
         self.parser.finish()?;
         // The watches come last, because the table treats loading a record as a change of its key.
         *self.builder.table.watches_mut() = std::mem::take(&mut self.builder.watches);
-        // Loaded chunks are not new. Otherwise the next entry would free more chunks here than on the other replicas.
+        // Loaded chunks must not count as new. Otherwise the next entry would free more chunks here than on
+        // the other replicas.
         self.builder.table.blobs_mut().take_recent();
         self.builder.table.pages_mut().take_created();
         if self.builder.table.storage.is_separated {
@@ -386,7 +394,7 @@ struct Builder {
     routing: Routing,
     table: Table,
     bucket: u32,
-    /// The hash whose fields are coming.
+    /// The hash whose fields are being read.
     hash: Option<PartialRecord>,
 }
 

@@ -1,6 +1,8 @@
-//! [`Merge`]: reads a full checkpoint and the deltas on it as the full checkpoint of the newest.
+//! [`Merge`]: reads a full checkpoint and its deltas as if they were one full checkpoint of the newest state.
 //!
-//! All of them have their buckets in order, so this needs one bucket of each in memory.
+//! A *checkpoint* here is a snapshot that has stubs (references) in place of long values, and a *delta* has
+//! only the records changed since its base. Each of these files is a *layer*. All layers have their buckets
+//! in order, so only one bucket of each is in memory at a time.
 
 use crate::table::format::{self, BUCKET, DELTA_BYTES, MAGIC_OF_DELTA, MAGIC_OF_STUBS, REMOVED};
 use crate::table::record::Kind;
@@ -11,18 +13,20 @@ use std::io;
 /// The bytes of a trailer before its hash.
 const TOTALS_BYTES: usize = 17;
 const READ_BYTES: usize = 32 << 10;
-/// A read at any offset starts at most this far before it.
+/// The output is produced in windows of about this size. A read at any offset starts merging at the beginning
+/// of its window.
 const WINDOW_BYTES: usize = 256 << 10;
 
-/// Reads from a layer, by its index, an offset and a length. Fewer bytes are its end. Layer 0 is the newest.
+/// Reads from a layer, given its index, an offset and a length. A short read means the end of the layer.
+/// Layer 0 is the newest.
 pub type Source<'a> = &'a mut dyn FnMut(usize, u64, usize) -> io::Result<Vec<u8>>;
 
-/// Whether a snapshot that begins so is a full checkpoint.
+/// Whether the snapshot that starts with these bytes is a full checkpoint.
 pub fn uses_stubs(beginning: &[u8]) -> bool {
     beginning.starts_with(MAGIC_OF_STUBS)
 }
 
-/// The base of a snapshot that begins so, if it is a delta.
+/// Returns the slot of the base if the snapshot that starts with these bytes is a delta.
 pub fn base_of(beginning: &[u8]) -> Option<Slot> {
     beginning.strip_prefix(MAGIC_OF_DELTA)?.try_get_u64_le().ok().map(Slot)
 }
@@ -76,7 +80,7 @@ impl Cursor {
     fn bytes(&self) -> &[u8] {
         &self.buffer[self.start..]
     }
-    /// Reads until `parse` has enough.
+    /// Reads more bytes until `parse` succeeds.
     fn fill<T>(
         &mut self,
         layer: usize,
@@ -106,11 +110,11 @@ impl Cursor {
 /// The read positions in a full checkpoint and its deltas.
 pub struct Merge {
     cursors: Vec<Cursor>,
-    /// The offset of each window that was made, and those in the layers from which it was made.
+    /// For each known window, its offset in the output and its start offset in each layer.
     windows: Vec<(u64, Box<[u64]>)>,
     /// The index and the bytes of the window that was made last. The cursors are at its end.
     window: Option<(usize, Vec<u8>)>,
-    /// Of all windows before the last of `windows`.
+    /// The hash of the output before the last entry of `windows`.
     hasher: blake3::Hasher,
     size: Option<u64>,
 }
@@ -123,7 +127,7 @@ impl Merge {
         Merge { cursors, windows, window: None, hasher: blake3::Hasher::new(), size: None }
     }
 
-    /// Its length, once it was read to its end.
+    /// The length of the merged checkpoint, once it has been read to its end.
     pub fn size(&self) -> Option<u64> {
         self.size
     }
@@ -167,7 +171,8 @@ impl Merge {
         Ok(())
     }
 
-    /// Moves the cursors to the first bucket of a window. The first window begins with the newest head.
+    /// Moves the cursors to the first bucket of a window. The first window begins with the preamble of the
+    /// newest layer.
     fn seek(&mut self, index: usize, source: Source<'_>, out: &mut Vec<u8>) -> io::Result<()> {
         for (layer, cursor) in self.cursors.iter_mut().enumerate() {
             *cursor = Cursor { offset: self.windows[index].1[layer], ..Cursor::default() };

@@ -1,6 +1,8 @@
-//! Cuts a snapshot's bytes into the pieces that an incremental snapshot compares: the head, bucket headers, records and hash fields.
+//! Splits a snapshot's bytes into the pieces that an incremental snapshot compares: the preamble, bucket
+//! headers, records and hash fields.
 //!
-//! A [`Splitter`] verifies nothing. Bytes that it does not understand come out as they are, so the pieces always add up to the input.
+//! A [`Splitter`] verifies nothing. Bytes that it does not understand come out as they are, so the pieces
+//! always add up to the input.
 
 use crate::table::format::{self, BUCKET, HEADER_BYTES, LENGTH_MAX, STRING};
 use crate::table::record::Kind;
@@ -98,7 +100,8 @@ pub fn compress(bytes: &[u8], out: &mut Vec<u8>) {
     out.truncate(start + length);
 }
 
-/// The length and bucket of the piece that `bytes` begin with, and what follows it. `None` if that takes more bytes.
+/// Returns the length and bucket of the piece at the start of `bytes`, and what to expect after it. `None` if
+/// more bytes are needed to tell.
 fn measure(expect: Expect, bytes: &[u8]) -> Option<(usize, Option<u32>, Expect)> {
     let number = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
     let opaque = Some((bytes.len(), None, Expect::Opaque));

@@ -1,9 +1,10 @@
-//! A snapshot in ranges: which buckets it has and by which digests, so that whoever has most of it already fetches only what differs,
-//! and checks each bucket alone.
+//! Transfers a snapshot bucket by bucket, so that a replica that has most of the state fetches only the
+//! buckets that differ, and verifies each on its own.
 //!
-//! An [`Manifest`] is a snapshot's head and the digests of its buckets. It hashes to the digest of the state, so one that is certified
-//! vouches for every bucket in it; no bucket need be believed, and no whole state made to compare its digest. An [`Index`] says where
-//! each bucket lies in a snapshot's file. An [`Assembly`] makes such a file of an outline and buckets from anywhere.
+//! A [`Manifest`] is a snapshot's preamble and the digests of its buckets. It hashes to the digest of the
+//! state, so a certified manifest authenticates every bucket. The sender of a bucket need not be trusted, and
+//! the state need not be built to check its digest. An [`Index`] says where each bucket lies in a snapshot's
+//! file. An [`Assembly`] builds such a file from a manifest and buckets from any source.
 
 use super::digest::{preamble_digest, state_digest};
 use super::inspect::Counter;
@@ -22,19 +23,19 @@ use quorate_core::base::{Digest, SortedMap, Stamp};
 use quorate_core::machine::Sessions;
 use quorate_core::wire::hop::SnapshotId;
 
-/// What a snapshot holds, by digests.
+/// A snapshot's preamble and the digests of its buckets.
 ///
 /// ```text
-/// header and sessions as in a snapshot · (bucket number u32 · digest 32)...     (strictly rising, no empty buckets)
+/// header and sessions as in a snapshot · (bucket number u32 · digest 32)...     (strictly ascending, no empty buckets)
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Manifest {
     preamble: Preamble,
-    /// Invariant: strictly rising; all below the number of buckets.
+    /// Invariant: the numbers are strictly ascending, and below the number of buckets.
     buckets: Vec<(u32, Digest)>,
 }
 
-/// How a snapshot begins, and the same as bytes.
+/// Everything before a snapshot's first bucket, both decoded and as bytes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Preamble {
     header: Header,
@@ -44,15 +45,15 @@ struct Preamble {
     routing: Routing,
 }
 
-/// Bytes of a bucket in an outline.
+/// The size of a bucket's entry in a manifest.
 pub(crate) const BUCKET_BYTES: usize = 36;
 
 impl Manifest {
-    /// Which snapshot it is of.
     pub fn id(&self) -> SnapshotId {
         self.preamble.header.id
     }
-    /// Checks that it is of the snapshot `id`, of a store with these options, whose state has `digest`.
+    /// Checks that the manifest describes the snapshot `id` of a store with these options, and that its state
+    /// has `digest`.
     pub(crate) fn check(&self, id: &SnapshotId, options: &Options, digest: Digest) -> Result<(), Damage> {
         let header = &self.preamble.header;
         header.check(id, options.bucket_bits, key_check(&options.key.hasher()))?;
@@ -63,7 +64,7 @@ impl Manifest {
             Err(Damage::Digest { found: digest, computed })
         }
     }
-    /// The digest of its state.
+    /// Computes the digest of the state that the manifest describes.
     pub fn digest(&self) -> Digest {
         let digests: SortedMap<usize, Digest> =
             self.buckets.iter().map(|(number, digest)| (*number as usize, *digest)).collect();
@@ -74,7 +75,7 @@ impl Manifest {
         let sessions = self.preamble.sessions.digest(self.preamble.header.id.stamp);
         state_digest(preamble_digest(sessions, &self.preamble.watches, &self.preamble.routing), records)
     }
-    /// The digest of a bucket, if it has one.
+    /// The digest of a bucket, or `None` if the bucket is empty.
     pub(crate) fn bucket(&self, number: u32) -> Option<Digest> {
         let at = self.buckets.binary_search_by_key(&number, |(number, _)| *number).ok()?;
         Some(self.buckets[at].1)
@@ -83,7 +84,7 @@ impl Manifest {
     pub(crate) fn bytes_of(&self, number: u32) -> usize {
         self.bucket(number).map_or(0, leaf_bytes)
     }
-    /// Its buckets that `has` does not say to be there with that digest.
+    /// The listed buckets for which `has` does not return the listed digest.
     #[cfg(test)]
     pub(crate) fn missing(&self, has: impl Fn(u32) -> Option<Digest>) -> Vec<u32> {
         let differs = |(number, digest): &&(u32, Digest)| has(*number) != Some(*digest);
@@ -102,7 +103,7 @@ impl Manifest {
         }
         out
     }
-    /// Reads it back.
+    /// Decodes and validates the output of `encode`.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Manifest, Damage> {
         let truncated = || Damage::Truncated { at: bytes.len() as u64 };
         let length = format::preamble_bytes(bytes).ok_or_else(truncated)?;
@@ -138,7 +139,7 @@ impl Manifest {
     }
 }
 
-/// Takes a snapshot's head in and nothing else.
+/// A sink that keeps only a snapshot's preamble.
 #[derive(Default)]
 struct Reader {
     preamble: Option<(Header, Sessions)>,
@@ -179,22 +180,21 @@ impl Sink for Reader {
 #[derive(Clone, Debug)]
 pub struct Index {
     manifest: Manifest,
-    /// By number: where it begins, and its length.
+    /// The offset and length of each bucket, by its number.
     places: SortedMap<u32, (u64, u64)>,
 }
 
 impl Index {
-    /// Returns the outline (the Merkle leaves) of the indexed snapshot.
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
     }
-    /// Where a bucket begins, and its length.
+    /// The offset and length of a bucket in the file.
     pub fn place(&self, number: u32) -> Option<(u64, u64)> {
         self.places.get(&number).copied()
     }
 }
 
-/// A part of an answer.
+/// A part of the response to a request for buckets.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Segment {
     /// Bytes held in memory.
@@ -209,8 +209,10 @@ pub enum Segment {
 }
 
 impl Index {
-    /// At most `most` bytes from `offset` of the answer to a question for ranges (their numbers, 32 bits each, little endian; none for the
-    /// outline), and how long the whole is. `None` when there is no such range.
+    /// Returns the total length of the response to a request, and at most `most` bytes of it from `offset`.
+    ///
+    /// `ranges` lists the requested bucket numbers as little-endian `u32`s. If it is empty, the response is
+    /// the manifest. Returns `None` if a requested bucket does not exist.
     pub fn answer(&self, ranges: &[u8], offset: u64, most: usize) -> Option<(u64, Vec<Segment>)> {
         let mut whole = Vec::new();
         if ranges.is_empty() {
@@ -251,13 +253,13 @@ impl Segment {
     }
 }
 
-/// An index in the making: fed with the bytes of a snapshot.
+/// Builds an index from the bytes of a snapshot.
 pub struct Indexing {
     parser: Parser,
     scan: Scan,
 }
 
-/// What an index in the making has seen.
+/// The sink that collects the data for an index.
 #[derive(Default)]
 struct Scan {
     counter: Counter,
@@ -266,13 +268,12 @@ struct Scan {
     routing: Routing,
     preamble_bytes: Vec<u8>,
     at: u64,
-    /// The bucket that is being read: number, where it begins, and its hash.
+    /// The number, offset and running hash of the bucket that is being read.
     bucket: Option<(u32, u64, blake3::Hasher)>,
     buckets: SortedMap<u32, (u64, u64, Digest)>,
 }
 
 impl Indexing {
-    /// Nothing has been read.
     pub fn begin() -> Indexing {
         Indexing { parser: Parser::new(), scan: Scan::default() }
     }
@@ -285,7 +286,7 @@ impl Indexing {
         self.parser.finish()?;
         self.finish_part()
     }
-    /// What has been read of a snapshot that ends too early, or is damaged there.
+    /// Returns an index of the part read so far, for a snapshot that is truncated or damaged.
     pub fn finish_part(mut self) -> Result<Index, Damage> {
         self.scan.end_bucket();
         let Scan { preamble, watches, routing, preamble_bytes, at, buckets, .. } = self.scan;
@@ -356,7 +357,8 @@ impl Sink for Scan {
     }
 }
 
-/// A snapshot's file in the making, of a certified outline and of buckets from anywhere, in any order.
+/// Builds a snapshot's file from a certified manifest and from buckets that arrive from any source, in any
+/// order.
 pub struct Assembly {
     manifest: Manifest,
     parser: Parser,
@@ -365,7 +367,7 @@ pub struct Assembly {
 }
 
 impl Assembly {
-    /// Begins; gives back the first bytes of the file.
+    /// Starts the assembly, and returns the first bytes of the file.
     pub fn begin(manifest: Manifest) -> Result<(Assembly, Vec<u8>), Damage> {
         let preamble = manifest.preamble.bytes.clone();
         let (parser, counter) = (Parser::new(), Counter::default());
@@ -373,19 +375,19 @@ impl Assembly {
         assembly.feed(&preamble)?;
         Ok((assembly, preamble))
     }
-    /// What is being assembled.
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
     }
-    /// Whether these are the bytes of that bucket.
+    /// Whether `bytes` match the manifest's digest of bucket `number`.
     pub fn fits(&self, number: u32, bytes: &[u8]) -> bool {
         self.manifest.bucket(number) == Some(leaf_digest(blake3::hash(bytes), bytes.len()))
     }
-    /// Takes a bucket that fits; its bytes are the next of the file. Each must come once.
+    /// Adds a bucket that `fits` has accepted. Its bytes come next in the file. Each bucket must be added
+    /// exactly once.
     pub fn bucket(&mut self, bytes: &[u8]) -> Result<(), Damage> {
         self.feed(bytes)
     }
-    /// All buckets have come: the last bytes of the file.
+    /// Returns the file's trailer. Call it after all buckets have been added.
     pub fn finish(mut self) -> Result<Vec<u8>, Damage> {
         let (records, memory) = self.counter.totals();
         let mut trailer = Vec::with_capacity(49);

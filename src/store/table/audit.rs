@@ -3,13 +3,13 @@
 use super::record::Record;
 use std::collections::BTreeSet;
 
-/// Not UTF-8, so that no class prefix matches it.
+/// The key prefix of these records. It is not UTF-8, so that no class prefix matches it.
 pub(crate) const PREFIX: &[u8; 16] = b"\xffaudit\xff\x5e\xb1\x07\xc9\x64\xe2\x3d\x98\x1a";
 
 /// Follows the prefix in the records of transactions across partitions.
 pub(crate) const TRANSACTIONS: u8 = b'x';
 
-/// The keys of these records in a table. It is a function of the records, and is not stored.
+/// The keys of these records in a table. The index is derived from the records, and is not stored.
 #[derive(Default, PartialEq, Eq, Debug)]
 pub(crate) struct Index {
     pub keys: BTreeSet<Box<[u8]>>,

@@ -5,7 +5,7 @@ pub(crate) struct Bits {
     /// Allocated by the first insertion.
     words: Vec<u64>,
     bound: usize,
-    /// Invariant: no word before it has a bit set.
+    /// Invariant: no word before this index has a bit set.
     first: usize,
     count: usize,
 }
@@ -20,11 +20,11 @@ impl Bits {
         assert!(number < self.bound);
         self.words = vec![0; self.bound.div_ceil(64)];
     }
-    /// Members are below it.
+    /// The exclusive upper bound of the members.
     pub fn bound(&self) -> usize {
         self.bound
     }
-    /// Adds a number; true if it was not there.
+    /// Adds a number. Returns true if it was not yet a member.
     #[inline(always)]
     pub fn insert(&mut self, number: usize) -> bool {
         let (word, bit) = (number / 64, 1 << (number % 64));
@@ -40,7 +40,6 @@ impl Bits {
     pub fn contains(&self, number: usize) -> bool {
         self.words.get(number / 64).is_some_and(|word| word & (1 << (number % 64)) != 0)
     }
-    /// How many there are.
     pub fn len(&self) -> usize {
         self.count
     }
@@ -54,7 +53,7 @@ impl Bits {
     pub fn iter(&self) -> impl Iterator<Item = usize> {
         self.from(0)
     }
-    /// The same from `start` on.
+    /// Iterates over the members from `start` on, in ascending order.
     pub fn from(&self, start: usize) -> impl Iterator<Item = usize> {
         let words =
             self.words.iter().enumerate().skip(self.first.max(start / 64)).filter(|(_, word)| **word != 0);

@@ -1,17 +1,22 @@
 //! [`Buckets`]: the records of a table in the order of their hashes, by ordered linear probing (Amble and Knuth, 1974).
 //!
-//! A hash gives a record's slot to within a few, so a lookup reads one or two adjacent cache lines. A bucket is a range of hashes, and so
-//! a range of slots. The number of buckets is part of the snapshot format. The number of slots follows the number of records.
+//! A hash gives a record's slot to within a few, so a lookup reads one or two adjacent cache lines. A bucket
+//! is a range of hashes, and so a range of slots. The number of buckets is part of the snapshot format. The
+//! number of slots follows the number of records.
 //!
-//! The slots are divided into segments, which are resized and split one at a time (extendible hashing), so no write waits for a whole
-//! table. Nothing outside this file can see slots or segments, and equal replicas may differ in them.
+//! A key's *place* is its bucket and its *mark*, the low 32 bits of its hash. Its *rank* combines both into
+//! the number by which records are ordered, and its *home* is the slot at which probing starts.
+//!
+//! The slots are divided into segments, which are resized and split one at a time (extendible hashing), so no
+//! write waits for a whole table. Nothing outside this file can see slots or segments, and equal replicas may
+//! differ in them.
 
 use super::Place;
 use super::record::{RANK_BUCKET_BITS, Record, rank, rank_end};
 
 /// A longer segment is split instead of resized, unless it is a single bucket.
 const SEGMENT_LEN_MAX: usize = 2048;
-/// The slots from a record's home on that are compared first, without branches.
+/// The number of slots, from a record's home on, that are compared first and without branches.
 const WINDOW: usize = 4;
 
 pub(crate) struct Buckets {
@@ -23,8 +28,8 @@ pub(crate) struct Buckets {
 
 /// The records of `2^bits` consecutive buckets.
 struct Segment {
-    /// Invariant: ranks rise, no record is before its home, and no slot between the two is vacant. Records with equal ranks are in the
-    /// order of their insertion.
+    /// Invariant: ranks ascend, no record is before its home, and no slot between a record and its home is
+    /// vacant. Records with equal ranks are in the order of their insertion.
     slots: Vec<Record>,
     /// The number of slots that can be a record's home. Further ones take the overflow.
     homes: u32,
@@ -32,7 +37,7 @@ struct Segment {
     bits: u32,
 }
 
-/// Names a record until one is inserted or removed.
+/// Identifies a record. It is valid until any record is inserted or removed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Handle(u32, u32);
 
@@ -41,7 +46,7 @@ pub(crate) struct Handle(u32, u32);
 pub(crate) struct Bucket<'a>(&'a [Record]);
 
 impl<'a> Bucket<'a> {
-    /// At least its length. It reads no slot.
+    /// An upper bound of the number of records. It reads no slot.
     #[inline]
     pub fn capacity(self) -> usize {
         self.0.len()
@@ -83,7 +88,7 @@ impl Buckets {
         let rank = |mark| rank(Place { bucket: at as u32, mark });
         Bucket(&segment.slots[segment.position(rank(0))..segment.position(rank_end(rank(u32::MAX)))])
     }
-    /// The records of a bucket. Their keys must stay.
+    /// The records of a bucket. The caller must not change their keys.
     pub fn get_mut(&mut self, at: usize) -> impl Iterator<Item = &mut Record> {
         let index = self.index(at as u32);
         let rank = |mark| rank(Place { bucket: at as u32, mark });
@@ -113,7 +118,7 @@ impl Buckets {
     pub fn record(&self, Handle(index, slot): Handle) -> &Record {
         &self.segments[index as usize].slots[slot as usize]
     }
-    /// Its key must stay.
+    /// The caller must not change the record's key.
     #[inline]
     pub fn record_mut(&mut self, Handle(index, slot): Handle) -> &mut Record {
         &mut self.segments[index as usize].slots[slot as usize]
@@ -160,7 +165,7 @@ impl Buckets {
         let segment = self.segment(place.bucket);
         segment.find(rank(place), |_| true).map(|at| (&segment.slots[at], at))
     }
-    /// The record in a slot that `first` has returned, if it is still one of this place.
+    /// The record in a slot that `first` has returned, if that slot still holds a record of this place.
     #[inline(always)]
     pub fn in_slot(&mut self, place: Place, slot: usize) -> Option<&mut Record> {
         let index = self.index(place.bucket);
@@ -219,7 +224,8 @@ impl Buckets {
 }
 
 impl Segment {
-    /// Takes the records out of `slots`. Two thirds of the new slots are used, and a segment grows at four fifths.
+    /// Builds a segment by moving the records out of `slots`. Two thirds of the new slots are used, and a
+    /// segment grows at four fifths.
     fn of(slots: &mut [Record], bits: u32) -> Segment {
         let len = Bucket(slots).len() as u32;
         let wanted = if len == 0 { 0 } else { len + len / 2 + 2 };
@@ -239,7 +245,7 @@ impl Segment {
     fn resize(&mut self) {
         *self = Segment::of(&mut self.slots, self.bits);
     }
-    /// The slot may be the one after the last.
+    /// Returns slot `at`. If that is one past the end, the array is extended.
     #[inline]
     fn slot(&mut self, at: usize) -> &mut Record {
         if at == self.slots.len() {
@@ -254,7 +260,8 @@ impl Segment {
         let share = rank.wrapping_shr(self.bits.wrapping_add(32 - RANK_BUCKET_BITS)) as u32;
         ((u64::from(share) * u64::from(self.homes)) >> 32) as usize
     }
-    /// The first slot from the home of `rank` on that is vacant or not before it. No later slot is before it either.
+    /// The first slot, from the home of `rank` on, that is vacant or has at least this rank. No later slot
+    /// has a smaller rank.
     #[inline(always)]
     fn position(&self, rank: u64) -> usize {
         let home = self.home(rank);
@@ -297,7 +304,8 @@ impl Segment {
     }
 }
 
-/// The number of slots that are before `rank`. It can be large while a snapshot is loaded, because that arrives in order.
+/// Counts the leading slots whose records rank below `rank`. There can be many while a snapshot is loaded,
+/// because its records arrive in order.
 #[inline(never)]
 fn gallop(slots: &[Record], rank: u64) -> usize {
     let mut end = 4 * WINDOW;

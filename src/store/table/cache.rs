@@ -1,4 +1,8 @@
-//! The table's side of the cache and of checkpoints: what a change means for them, and the work between entries.
+//! Updates the cache of long values, and the change tracking for checkpoints, when a table changes. It also
+//! has their work between entries.
+//!
+//! A *cold* value is on disk only, and the table holds a *stub* that refers to it. A *checkpoint* here is a
+//! snapshot with stubs, and a *delta* is a checkpoint of only the changed records.
 
 use super::delta::Delta;
 use super::record::{CHANGED, NEW, Record, STORED, USED};
@@ -9,14 +13,17 @@ use quorate_core::base::Slot;
 use quorate_core::base::canary::{self, Canary};
 use siphasher::sip::SipHasher13;
 
-/// With more removed keys than this and than the table has left, a full checkpoint is smaller than a delta.
+/// If more keys were removed than this, and than remain in the table, a full checkpoint is smaller than a
+/// delta.
 const REMOVED_MIN: usize = 1024;
-/// A command that evicts looks after the disk each time it has done this much of that work.
+/// A command that evicts values checks whether it must write to disk after each this many bytes of eviction
+/// work.
 const EVICTED_BYTES_PER_STEP: usize = 1 << 20;
-/// The rest of the hand's round, one that clears the marks of use, and one that evicts.
+/// The sweeps of the CLOCK hand that eviction may need: the rest of the current one, one that clears the
+/// `USED` flags, and one that evicts.
 const ROUNDS_MAX: usize = 3;
 
-/// Returns the flags that the record must have afterwards.
+/// Prepares a record for a change. Returns the flags that it must have afterwards.
 #[inline(always)]
 pub(super) fn before_change(
     record: &mut Record,
@@ -124,7 +131,8 @@ impl Table {
         self.storage.needs_relief()
     }
 
-    /// Keeps the cache within its slack while a command runs. Any long record may be cold afterwards.
+    /// Evicts values while a command runs, so that the cache exceeds its limit by at most its slack. Any long
+    /// record may be cold afterwards.
     #[inline(always)]
     pub fn relieve(&mut self) {
         if self.needs_relief() {
@@ -151,7 +159,8 @@ impl Table {
         }
         self.keep_loaded();
         let mut rounds = if values.is_overfull() { 0 } else { ROUNDS_MAX };
-        // A command cannot pause, so it writes itself. If the disk refuses, the values stay in memory, and the host's writer reports that.
+        // A command cannot pause, so it writes to disk itself. If that fails, the values stay in memory, and
+        // the host's writer reports the error.
         while (!values.is_disk_behind() || values.write_now(false).is_ok())
             && rounds < ROUNDS_MAX
             && values.is_cache_full()
@@ -160,7 +169,8 @@ impl Table {
         }
     }
 
-    /// Stores the digests of these long values of a bucket, so that an index and the state's digest compute each once.
+    /// Caches the digests of the wanted long values of a bucket, so that a search index and the state's
+    /// digest compute each only once.
     pub fn hash_values(&mut self, bucket: usize, is_wanted: impl Fn(&Record) -> bool) {
         if self.bucket(bucket).iter().any(|record| record.is_long() && is_wanted(record)) {
             for record in self.buckets.get_mut(bucket).filter(|record| is_wanted(record)) {
@@ -169,7 +179,7 @@ impl Table {
         }
     }
 
-    /// A command is about to use the value of a record at this place.
+    /// Marks the long value at this place as recently used, because a command is about to use it.
     pub fn note_use(&mut self, place: Place) {
         if let Some(record) = self.buckets.find_mut(place, Record::is_long) {
             record.set_flags(0, USED);
@@ -181,7 +191,8 @@ impl Table {
         if self.storage.may_evict() { self.storage.sweep(&mut self.buckets, budget) } else { (budget, true) }
     }
 
-    /// Passes on the references that records have given up by `slot`, unless a scan of an earlier state may still read their values.
+    /// Tells the value store which references records have dropped by `slot`, unless a scan of an earlier
+    /// state may still read their values.
     #[inline]
     pub fn retire(&mut self, slot: Slot) {
         if self.export.is_none() && !self.digesting.reads_values() {
@@ -214,7 +225,7 @@ impl Table {
         self.delta = None;
     }
 
-    /// The state equals the checkpoint of `slot`, from which it was loaded.
+    /// Records that the state equals the checkpoint of `slot`, from which it was loaded.
     pub fn set_delta_base(&mut self, slot: Slot) {
         self.delta = Some(Box::new(Delta::new(slot, self.bucket_count())));
     }

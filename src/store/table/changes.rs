@@ -1,4 +1,4 @@
-//! [`Changes`]: the keys that have changed since the indexes last read them. The table reports every change here.
+//! [`Changes`]: the keys that have changed since the search indexes last read them. The table reports every change here.
 
 use super::collection::Type;
 use super::hidden::is_hidden;
@@ -6,7 +6,7 @@ use super::record::{Kind, Record};
 use quorate_core::base::Arrange;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What has changed in a record. The greater includes the lesser.
+/// What has changed in a record. `Value` compares greater, and includes `Deadline`.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Change {
     Deadline,
@@ -19,14 +19,14 @@ pub(crate) struct Changes {
     /// The prefixes of all indexes. Invariant: sorted, and none begins with another.
     prefixes: Vec<Vec<u8>>,
     pub(crate) keys: BTreeMap<Box<[u8]>, Change>,
-    /// The keys whose values have changed since the accounts last read them.
+    /// The keys whose values have changed since the indexes' memory accounting last read them.
     pub(crate) uncharged: BTreeSet<Box<[u8]>>,
-    /// What `note` reports.
+    /// The kind of change that `note` records.
     pub kind: Change,
 }
 
 impl Changes {
-    /// The record was added, or is about to be changed or removed.
+    /// Call this after a record was added, and before it is changed or removed.
     #[inline]
     pub fn note(&mut self, record: &Record) {
         if !self.prefixes.is_empty() {

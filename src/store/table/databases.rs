@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 #[derive(Default, PartialEq, Debug)]
 pub(crate) struct Databases(SortedMap<u8, Database>);
 
-/// Invariant: it has keys.
+/// Invariant: the database has at least one key.
 #[derive(Default, PartialEq, Debug)]
 struct Database {
     keys: u64,
@@ -18,7 +18,7 @@ struct Database {
 }
 
 impl Databases {
-    /// The table has gained (1) or lost (-1) this record.
+    /// Counts a record that the table has gained (`sign` is 1) or lost (-1).
     #[inline]
     pub(super) fn count(&mut self, bucket: u32, record: &Record, sign: i32) {
         if let (_, number @ 1..) = split(record.key())
@@ -55,7 +55,7 @@ impl Databases {
         self.0.iter().map(|(number, database)| (*number, database.keys, database.expiring))
     }
 
-    /// The buckets with its keys, from `start` on.
+    /// The buckets that hold keys of database `number`, from `start` on.
     pub fn buckets(&self, number: u8, start: usize) -> impl Iterator<Item = usize> {
         self.0
             .get(&number)

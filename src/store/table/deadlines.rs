@@ -1,18 +1,19 @@
-//! Which records expire, in the order in which they do.
+//! An index of the records that expire, ordered by deadline.
 
 use super::Place;
 use quorate_core::base::Stamp;
 use std::collections::BTreeMap;
 
-/// Deadlines in order, each with the place of its key; equal ones (places may collide) are counted, so that the order in which
-/// records are purged is a function of the records alone.
+/// The deadlines in order, each with the place (bucket and hash) of its key. Places may collide, so equal
+/// entries are counted. The order in which records are purged therefore depends on the records alone.
 #[derive(Default, PartialEq, Eq, Debug)]
 pub(crate) struct Deadlines {
     counts: BTreeMap<(Stamp, Place), u32>,
 }
 
 impl Deadlines {
-    /// A record changes its deadline; zero stands for none, before it is made and after it is gone, too.
+    /// Updates a record's deadline. Zero means no deadline, and is also passed as `from` for a new record and
+    /// as `to` for a removed one.
     #[inline]
     pub fn change(&mut self, place: Place, from: Stamp, to: Stamp) {
         if from != to {
@@ -40,14 +41,14 @@ impl Deadlines {
     pub fn places(&self) -> impl Iterator<Item = Place> {
         self.counts.keys().map(|(_, place)| *place)
     }
-    /// Forgets up to `count`; whether any are left.
+    /// Drops up to `count` entries. Returns whether any are left.
     pub fn shed(&mut self, count: usize) -> bool {
         (0..count).for_each(|_| {
             self.counts.pop_first();
         });
         !self.counts.is_empty()
     }
-    /// Number of different ones.
+    /// The number of distinct entries.
     pub fn len(&self) -> usize {
         self.counts.len()
     }

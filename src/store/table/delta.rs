@@ -1,4 +1,4 @@
-//! [`Delta`]: where a table differs from its last checkpoint. The records themselves have the flag `CHANGED`.
+//! [`Delta`]: the buckets and keys in which a table differs from its last checkpoint (its last snapshot on disk). The changed records themselves have the flag `CHANGED`.
 
 use super::bits::Bits;
 use quorate_core::base::Slot;
@@ -9,7 +9,7 @@ pub(crate) struct Delta {
     pub base: Slot,
     /// The buckets with changed or removed records.
     pub buckets: Bits,
-    /// The keys that it has and that were removed, by bucket. Some may have come back.
+    /// The keys of that checkpoint that were removed, by bucket. Some may have been added again.
     removed: BTreeSet<(u32, Box<[u8]>)>,
 }
 

@@ -1,8 +1,9 @@
-//! The digest of the records, made beside running traffic.
+//! Computes the digest of the records incrementally, while writes continue.
 //!
-//! It is of the records at the moment at which it began. Buckets that have changed since the last one are hashed in steps; one that is
-//! about to change and still waits is hashed first or leaves `originals`, so no write has to wait for all of them.
-//! FLUSHALL hands over the old buckets.
+//! The digest covers the records as they were when it began. The buckets that have changed since the previous
+//! digest are hashed in steps. If a bucket is about to change before it is hashed, it is either hashed at
+//! once or its old records are copied to `originals`. So no write waits for the whole digest. `FLUSHALL`
+//! hands the old buckets over to the digest.
 
 use super::Place;
 use super::bucket::Buckets;
@@ -17,15 +18,15 @@ use quorate_core::base::Digest;
 use quorate_core::base::canary::{self, Canary};
 use std::sync::Arc;
 
-/// What a bucket costs beside its bytes, in bytes: finding its records.
+/// The fixed cost of finding a bucket's records, expressed in bytes of hashing.
 const BUCKET_COST: usize = 128;
-/// Memory for a bucket's bytes that is kept.
+/// The capacity that the scratch buffer keeps between steps.
 const SCRATCH_BYTES: usize = 1 << 20;
 
-/// The digests of all buckets, and those that the digest in the making lacks.
+/// The digests of all buckets, and the state of the digest in progress.
 pub(crate) struct Digesting {
     tree: Tree,
-    /// The buckets to be hashed, once they are no longer those of the state.
+    /// The buckets to hash, if the table has been cleared since the digest began.
     frozen: Option<Arc<Buckets>>,
     /// Bytes of the bucket that is being hashed.
     scratch: Vec<u8>,
@@ -33,12 +34,13 @@ pub(crate) struct Digesting {
     pub originals: Originals,
     /// How the digest in progress, or the last one, covers long values.
     form: Form,
-    /// A share of the buckets and the number of shares. Their values are hashed again, by the next digest and by the one in progress.
+    /// For the next digest and for the one in progress: a subset of the buckets whose cached value digests
+    /// are computed again. `(share, shares)` selects the buckets with `number % shares == share`.
     pub distrusted: [Option<(usize, usize)>; 2],
 }
 
 impl Digesting {
-    /// Of so many empty buckets.
+    /// Creates the state for this many empty buckets.
     pub fn new(buckets: usize) -> Digesting {
         Digesting {
             tree: Tree::new(buckets),
@@ -50,13 +52,14 @@ impl Digesting {
             distrusted: [None; 2],
         }
     }
-    /// Begins a digest of the buckets as they are now. The last has been made.
+    /// Begins a digest of the buckets as they are now. The previous digest must be finished.
     pub fn begin(&mut self, form: Form) {
         assert!(self.frozen.is_none(), "one digest at a time");
         (self.form, self.distrusted) = (form, [None, self.distrusted[0]]);
         self.tree.begin();
     }
-    /// The records of a bucket that have this mark, or all of them, are going to change.
+    /// Call this before records of bucket `at` change: those whose hash has this `mark`, or all if it is
+    /// `None`.
     pub fn before_change(
         &mut self,
         at: usize,
@@ -70,7 +73,8 @@ impl Digesting {
         }
         self.mark(at);
     }
-    /// The records at these places, whose buckets it lacks, are probably going to change.
+    /// A batched, advance form of `before_change`, for records that will probably change and whose buckets
+    /// are not yet hashed.
     pub fn before_changes(&mut self, mut places: Group<Place>, buckets: &mut Buckets, storage: &mut Storage) {
         let numbers = self.originals.take_short(&mut places, buckets);
         if self.form != Form::Whole && !places.is_empty() {
@@ -81,7 +85,7 @@ impl Digesting {
             self.hash_live(&numbers, buckets, storage, usize::MAX);
         }
     }
-    /// The next digest must hash this bucket.
+    /// Marks a bucket as changed, so that the next digest hashes it.
     #[inline(always)]
     pub fn mark(&mut self, at: usize) {
         self.tree.mark(at);
@@ -90,12 +94,13 @@ impl Digesting {
     pub fn lacks(&self, at: usize) -> bool {
         self.tree.is_pending(at) && self.frozen.is_none()
     }
-    /// Starts loading what `mark` changes.
+    /// Prefetches the cache line that `mark` writes.
     #[inline(always)]
     pub fn prefetch_mark(&self, at: usize) {
         std::hint::black_box(self.tree.is_marked(at));
     }
-    /// The state drops all its buckets.
+    /// Call this when the table is cleared. The digest in progress keeps the old buckets if it still needs
+    /// them.
     pub fn freeze(&mut self, buckets: &Arc<Buckets>) {
         if self.waits() {
             self.frozen = Some(buckets.clone());
@@ -103,7 +108,7 @@ impl Digesting {
         self.hasher.finish(&mut settle(&mut self.tree));
         self.tree.clear();
     }
-    /// Whether buckets of the state are still to be hashed.
+    /// Whether buckets of the live table are still to be hashed.
     pub fn waits(&self) -> bool {
         self.frozen.is_none() && 0 < self.tree.leaves_lacking()
     }
@@ -114,11 +119,12 @@ impl Digesting {
     pub fn lacking(&self) -> usize {
         self.tree.lacking()
     }
-    /// Gives back buckets that are no longer needed and that the state no longer has.
+    /// Returns the old buckets that `freeze` has kept, so that they can be freed.
     pub fn thaw(&mut self) -> Option<Arc<Buckets>> {
         self.frozen.take()
     }
-    /// Hashes about `budget` bytes of what is lacking; the digest when it is made. `live` are the state's buckets.
+    /// Hashes about `budget` bytes. Returns the digest once it is complete. `live` are the table's current
+    /// buckets.
     pub fn step(&mut self, live: &mut Buckets, storage: &mut Storage, mut budget: usize) -> Option<Digest> {
         let frozen = self.frozen.clone();
         while 0 < budget && self.tree.first_pending().is_some() {

@@ -1,27 +1,31 @@
-//! How large what is stored is: what replies can be long by. It is no part of the state, and no two replicas need agree on it.
+//! Tracks upper bounds on the sizes of the stored keys and values, which bound the length of replies.
+//!
+//! The bounds are not replicated state, and replicas need not agree on them. Each bucket's bounds are rounded
+//! up to a size *class*.
 
 use super::bucket::{Bucket, Buckets};
 use super::record::Record;
 use quorate_core::base::bounds::{Bounds, CLASSES, Class, Classes};
 
-/// Bounds of everything that is stored.
+/// Upper bounds on the sizes of everything that is stored.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Extent {
     /// The longest key since the table was last empty, in bytes.
     pub key: u64,
-    /// At least the longest key, value, or field's name or value, in bytes.
+    /// An upper bound of the length of any key, value, field name or field value, in bytes.
     pub string: u64,
-    /// At least the largest record, in logical bytes.
+    /// An upper bound of the size of any record, in logical bytes.
     pub record: u64,
 }
 
-/// A bucket of more records keeps the bound it once had: they are not all looked at for one that leaves.
+/// If buckets have more records than this on average, a bucket is not rescanned when a record shrinks or
+/// leaves, and keeps its old bound.
 const LOOKED_AT_MAX: u32 = 1024;
 
 /// The length of a record's longest string, and its size.
 pub(crate) type Lengths = (u64, u64);
 
-/// No reply has the key of a page.
+/// The key of a page counts as 0, because it never appears in a reply.
 fn key_bytes(record: &Record) -> u64 {
     if record.is_page() { 0 } else { record.key().len() as u64 }
 }
@@ -29,25 +33,26 @@ fn classes((string, record): Lengths) -> Classes {
     Classes { string: Class::of(string), record: Class::of(record) }
 }
 
-/// Bounds by bucket, and of all together.
+/// The size bounds of each bucket, and of the whole table.
 pub(crate) struct Extents {
-    /// Invariant: no record of a bucket is of a higher class; one is of this, unless the bucket is large.
+    /// Invariant: no record exceeds its bucket's class. Some record reaches that class, unless the bucket is
+    /// large.
     bounds: Bounds,
     /// How many buckets are of each class, by their longest strings and by their largest records.
     strings: Counts,
     records: Counts,
-    /// The most since the table was last empty.
+    /// The maximum sizes since the table was last empty.
     most: Extent,
 }
 
-/// The number of buckets in each class. Invariant: the last is not 0.
+/// The number of buckets in each class. Invariant: the last count is not 0.
 struct Counts(Vec<u32>);
 
 impl Counts {
     fn new(buckets: usize) -> Counts {
         Counts(vec![buckets as u32])
     }
-    /// The highest class of which there is a bucket.
+    /// The highest class that any bucket has.
     fn top(&self) -> Class {
         Class((self.0.len() - 1) as u8)
     }
@@ -73,11 +78,12 @@ impl Extents {
         let (strings, records) = (self.strings.top().bytes_max(), self.records.top().bytes_max());
         Extent { key, string: string.min(strings), record: record.min(records) }
     }
-    /// The table has gained this record.
+    /// Updates the bound on key lengths for a new record.
     pub fn key(&mut self, record: &Record) {
         self.most.key = self.most.key.max(key_bytes(record));
     }
-    /// A record has changed, has come (it was nothing before) or gone.
+    /// Updates the bounds after a record of bucket `at` has changed. `from` is zero for a new record, and
+    /// `to` for a removed one.
     #[inline(always)]
     pub fn change(&mut self, at: u32, from: Lengths, to: Lengths, buckets: &Buckets) {
         if from != to {
@@ -107,14 +113,14 @@ impl Extents {
             self.bounds.set(at as usize, now);
         }
     }
-    /// All buckets are empty now.
+    /// Resets the bounds after all buckets were emptied.
     pub fn clear(&mut self) {
         if (self.strings.top(), self.records.top()) != Default::default() {
             (0..self.bounds.len()).for_each(|at| self.bounds.set(at, Classes::default()));
         }
         *self = Extents::new(std::mem::take(&mut self.bounds));
     }
-    /// From now on others read this there.
+    /// Copies the bounds to `to`, where other threads read them, and keeps them there from now on.
     pub fn publish(&mut self, to: Bounds) {
         assert_eq!(to.len(), self.bounds.len(), "a cell a bucket");
         if self.bounds.is_allocated() || to.is_allocated() {
@@ -122,13 +128,13 @@ impl Extents {
         }
         self.bounds = to;
     }
-    /// Goes on where others read what `other` says, which is about to be emptied.
+    /// Takes over the published bounds from `other`, whose table is about to be emptied.
     pub fn succeed(&mut self, other: &mut Extents) {
         let own = self.bounds.clone();
         self.publish(std::mem::replace(&mut other.bounds, own));
     }
 
-    /// Panics when it does not fit the records of these buckets.
+    /// Panics unless the bounds match the records of these buckets.
     pub fn check(&self, buckets: &Buckets) {
         let (mut strings, mut records) = ([0; CLASSES], [0; CLASSES]);
         for at in 0..self.bounds.len() {

@@ -1,8 +1,9 @@
-//! The value of a hash: fields in the order in which they came.
+//! The value of a hash: its fields in insertion order.
 //!
-//! The order is state, because replies show it: it is a function of the log, is kept by snapshots and covered by the digest. Up to
-//! [`ORDERED_MAX`] fields are found by their marks one after another, and removal keeps the order, as Redis does for small hashes.
-//! Above it an index finds them, and removal puts the last field into the hole.
+//! The order is replicated state, because replies show it: it is determined by the log, kept by snapshots and
+//! covered by the digest. Up to [`ORDERED_MAX`] fields are found by a linear search over their *marks*
+//! (32-bit hashes of their names), and removal keeps the order, as Redis does for small hashes. With more
+//! fields an index finds them, and removal moves the last field into the gap.
 
 use super::footprint::block;
 use super::prefetch::Lines;
@@ -10,7 +11,7 @@ use bytes::{Buf, BufMut};
 use hashbrown::HashTable;
 use quorate_resp::blob::{Reference, is_reference};
 
-/// Most fields that are kept without an index.
+/// The maximum number of fields that are kept without an index.
 pub(crate) const ORDERED_MAX: usize = 128;
 /// Logical bytes of a field beside its name and value.
 pub(crate) const FIELD_OVERHEAD: u64 = 48;
@@ -21,7 +22,8 @@ const INLINE_NAME_MAX: usize = 11;
 #[derive(Clone)]
 pub(crate) struct Field {
     mark: u32,
-    /// Above `INLINE_NAME_MAX`, `inline` begins with the name's length, and `bytes` with the name.
+    /// The length of the name in `inline`. For a name longer than `INLINE_NAME_MAX` it is `u8::MAX`: then
+    /// `inline` begins with the name's length, and `bytes` with the name.
     inline_len: u8,
     inline: [u8; INLINE_NAME_MAX],
     bytes: Box<[u8]>,
@@ -66,25 +68,27 @@ impl Field {
 #[derive(Clone, Default)]
 pub(crate) struct Fields {
     items: Vec<Field>,
-    /// Positions by mark. Invariant: there exactly when `items` is longer than `ORDERED_MAX`.
+    /// The positions of the fields, by mark. Invariant: present exactly when `items` is longer than
+    /// `ORDERED_MAX`.
     index: Option<Box<HashTable<u32>>>,
     /// Logical bytes of the items.
     weight: u64,
-    /// The memory of their `bytes`.
+    /// The memory allocated for the `bytes` of all items.
     block_bytes: usize,
-    /// At least the length of the longest name and value.
+    /// An upper bound of the length of any name or value.
     longest: usize,
     large: Option<Box<LargeValues>>,
 }
 
-/// Few hashes have any, so it is kept apart.
+/// Tracks the fields that refer to large values. Few hashes have any, so this is allocated separately.
 #[derive(Clone, Default)]
 struct LargeValues {
     /// Invariant: the number of values that are references to large values.
     references: usize,
     /// Invariant: the total length of those large values.
     bytes: usize,
-    /// The references that were set (1) and removed (-1) since `take_changes`, for the table's count.
+    /// The references that were added (1) and removed (-1) since `take_changes`, for the table's reference
+    /// counts.
     changes: Vec<(Vec<u8>, i64)>,
 }
 
@@ -100,7 +104,7 @@ impl Fields {
     pub fn weight(&self) -> u64 {
         self.weight
     }
-    /// At least the length of the longest name and value.
+    /// An upper bound of the length of any name or value.
     pub fn longest(&self) -> usize {
         self.longest
     }
@@ -160,7 +164,7 @@ impl Fields {
         self.position(mark, name).map(|at| self.items[at].value())
     }
 
-    /// Sets a field; true if it is new.
+    /// Sets a field. Returns true if it is new.
     pub fn set(&mut self, mark: u32, name: &[u8], value: &[u8]) -> bool {
         self.longest = self.longest.max(name.len()).max(value.len());
         if is_reference(value) {
@@ -202,7 +206,7 @@ impl Fields {
         true
     }
 
-    /// Takes a field out; true if it was there.
+    /// Removes a field. Returns true if it existed.
     pub fn remove(&mut self, mark: u32, name: &[u8]) -> bool {
         let Some(at) = self.position(mark, name) else { return false };
         let last = self.items.len() - 1;
@@ -229,7 +233,8 @@ impl Fields {
         true
     }
 
-    /// Drops up to `count` fields, from the end; how many are left. For burying a large hash in steps: its index goes first.
+    /// Drops the index and up to `count` fields from the end, and returns how many are left. This frees a
+    /// large hash in steps.
     pub fn shed(&mut self, count: usize) -> usize {
         self.index = None;
         self.items.truncate(self.items.len().saturating_sub(count));
@@ -264,8 +269,8 @@ fn find_position(
     index.find_entry(spread(mark), |p| *p as usize == at).ok()
 }
 
-/// Makes a table's 64-bit hash of the 32 bits that are kept of a key's hash: the table takes its place from the low bits and its
-/// tag from the high ones.
+/// Expands a 32-bit mark to a 64-bit hash for `HashTable`, which takes its position from the low bits and its
+/// control byte from the high bits.
 pub(crate) fn spread(mark: u32) -> u64 {
     u64::from(mark).wrapping_mul(0x9E37_79B9_7F4A_7C15)
 }
@@ -316,7 +321,7 @@ mod tests {
             let number = prng.below(400);
             // Few marks: collisions are common.
             let (mark, name) = ((number % 50) as u32, number.to_string().into_bytes());
-            // Growth, then decline, across the limit.
+            // The hash alternately grows and shrinks across `ORDERED_MAX`.
             if prng.chance(if (round / 2_000) % 2 == 0 { 7 } else { 2 }, 10) {
                 let value = vec![b'v'; prng.below(300) as usize];
                 assert_eq!(fields.set(mark, &name, &value), plain.insert(name, value).is_none());

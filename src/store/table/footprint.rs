@@ -15,23 +15,23 @@ const DEADLINE_BYTES: u64 = 44;
 /// The second copy of a key in `Hidden`.
 const HIDDEN_KEY_BYTES: u64 = 104;
 
-/// What the allocator takes for a block of this length, which may be 0.
+/// The memory that the allocator uses for a block of `len` bytes. `len` may be 0.
 #[inline(always)]
 pub(crate) fn block(len: usize) -> usize {
     if len <= 8 { len.next_multiple_of(8) } else { len.next_multiple_of(16) }
 }
 
-/// By how much records exceed plain strings of their logical size. That can be negative.
+/// How much more memory records take than plain strings of the same logical size. It can be negative.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(super) struct Excess {
-    /// Of those whose values stay in memory.
+    /// The excess of the records whose values always stay in memory.
     pub resident: i64,
-    /// Of those that the cache can evict.
+    /// The excess of the records that the cache can evict.
     pub cached: i64,
 }
 
 impl Excess {
-    /// The table has gained (1) or lost (-1) this version of a record.
+    /// Counts a version of a record that the table has gained (`sign` is 1) or lost (-1).
     #[inline(always)]
     pub fn count(&mut self, record: &Record, sign: i64) {
         if !record.is_string() {

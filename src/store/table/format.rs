@@ -1,18 +1,18 @@
-//! The bytes of a snapshot, and of a bucket wherever it is hashed. Little endian, no padding.
+//! The format of a snapshot, and of a bucket wherever it is hashed. Little endian, no padding.
 //!
 //! ```text
-//! header    magic 8 · group u32 · slot u64 · term u64 · stamp u64 · bucket bits u32 · hash key check u64 · lanes u32 · length u32
+//! header    magic 8 · group u32 · slot u64 · term u64 · timestamp u64 · bucket bits u32 · hash key check u64 · sessions u32 · length u32
 //!           · length u32 of the members, if the magic is that of a group whose members were ever changed
 //!           · length u32 of the members and length u32 of the watches, if the magic is that of a state with watches
 //!           · those two lengths and length u32 of the routing, if the magic is that of a state with fences or a catalog
-//! lane      node u8 · lane u8 · boot u64 · last u64                                         (strictly rising)
-//! client    node u8 · lane u8 · replies u8 · boot u64                                       (strictly rising; of that length together)
+//! session   node u8 · front end u8 · incarnation u64 · last u64                             (strictly ascending)
+//! client    node u8 · front end u8 · replies u8 · incarnation u64                           (strictly ascending; of the first length in total)
 //! reply     sequence u64 · 1 u8 · length u32 · replies, or sequence u64 · 0 u8 · 32 u32 · their digest
 //! members   as in `wire::members`, of that length
 //! watches   as in `watches`, of that length
 //! routing   as in `routing`, of that length
 //! bucket    1 u8 · number u32 · records u32                                                 (any order, no empty ones)
-//! string    0 u8 · deadline u64 · key length u32 · key · value length u32 · value           (records strictly rising by key)
+//! string    0 u8 · deadline u64 · key length u32 · key · value length u32 · value           (records strictly ascending by key)
 //! hash      1 u8 · deadline u64 · key length u32 · key · fields u32
 //! object    kind u8 (`record::Kind`), then as a hash                                        (feature level 3)
 //! collection  type u8 (`collection::Type`), then as a string whose value is as in `collection`  (feature level 3)
@@ -22,11 +22,13 @@
 //! field     name length u32 · value length u32 · name · value                               (in the hash's order)
 //! trailer   2 u8 · records u64 · logical bytes u64 · BLAKE3 of everything before it
 //! ```
-//! The snapshot of a separated state, a *checkpoint*, has the newest magic, and a stub for each long value. A *delta* is the magic `QUODELT1`
-//! and its base's slot u64, followed by a checkpoint that has only the changed and the removed records, and the totals of the whole state.
+//! A *separated* state stores its long values apart, on disk. Its snapshot, a *checkpoint*, has the newest
+//! magic, and a *stub* that refers to each long value. A *delta* is the magic `QUODELT1` and its base's slot
+//! u64, followed by a checkpoint that has only the changed and the removed records, and the totals of the
+//! whole state.
 //!
-//! A bucket's bytes are canonical: equal buckets have equal bytes, whatever their history. The last 32 bytes of a snapshot are the
-//! BLAKE3 of all bytes before them, so whoever keeps it can check it without knowing the rest.
+//! A bucket's bytes are canonical: equal buckets have equal bytes, whatever their history. The last 32 bytes
+//! of a snapshot are the BLAKE3 of all bytes before them, so a snapshot can be checked without parsing it.
 
 use super::collection::{Type, pages};
 use super::record::{Kind, Record, View};
@@ -42,15 +44,17 @@ use quorate_core::wire::hop::SnapshotId;
 
 /// Names the format and its version.
 pub(crate) const MAGIC: &[u8; 8] = b"QUOSNAP2";
-/// The same of a state that knows members.
+/// The magic of a state that records its members.
 pub(crate) const MAGIC_OF_MEMBERS: &[u8; 8] = b"QUOSNAP3";
-/// The same of a state with watches, which only feature level 2 and above can have.
+/// The magic of a state with watches, which only feature level 2 and above can have.
 pub(crate) const MAGIC_OF_WATCHES: &[u8; 8] = b"QUOSNAP4";
-/// The same of a state with fences or a catalog, which only feature level 3 and above can have.
+/// The magic of a state with fences (refused key prefixes) or a catalog, which only feature level 3 and above
+/// can have.
 pub(crate) const MAGIC_OF_ROUTING: &[u8; 8] = b"QUOSNAP5";
 /// Oldest first. Each has one more length in its header than the one before it.
 pub(crate) const MAGICS: [&[u8; 8]; 4] = [MAGIC, MAGIC_OF_MEMBERS, MAGIC_OF_WATCHES, MAGIC_OF_ROUTING];
-/// The same of a separated state, which only feature level 5 and above can have. Its header has all three lengths.
+/// The magic of a separated state, which only feature level 5 and above can have. Its header has all three
+/// lengths.
 pub(crate) const MAGIC_OF_STUBS: &[u8; 8] = b"QUOSNAP6";
 pub(crate) const MAGIC_OF_DELTA: &[u8; 8] = b"QUODELT1";
 /// The bytes of a delta before its checkpoint.
@@ -67,28 +71,28 @@ pub(crate) const STRING: u8 = 0;
 pub(crate) fn is_encoded(kind: u8) -> bool {
     kind == pages::KIND || kind == STUB || Type::from_u8(kind).is_some()
 }
-/// Longest key, value or name that a snapshot may have, in bytes; more is damage.
+/// The maximum length of a key, value or name in a snapshot, in bytes. A longer one counts as damage.
 pub(crate) const LENGTH_MAX: usize = 64 << 20;
 
-/// What a snapshot begins with, beside its sessions.
+/// The header of a snapshot, which precedes the sessions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {
     /// Identifies the state that the snapshot holds.
     pub id: SnapshotId,
     /// The store has 2^bits buckets.
     pub bits: u32,
-    /// Differs when the cluster's hash key differs.
+    /// A fingerprint of the cluster's hash key.
     pub key_check: u64,
-    /// Number of lanes in the sessions.
+    /// The number of sessions, one for each origin (a front end in one incarnation of a node).
     pub lanes: u32,
     /// Bytes of the last replies to native clients.
     pub replies: u32,
-    /// Bytes of what is known of members.
+    /// The length of the membership record.
     pub members: u32,
 }
 
 impl Header {
-    /// Whether it is the header of `id`, written by a store with as many buckets and the same hash key.
+    /// Checks that this is the header of `id`, written by a store with as many buckets and the same hash key.
     pub(crate) fn check(&self, id: &SnapshotId, bits: u32, key_check: u64) -> Result<(), Damage> {
         if self.id != *id {
             return Err(Damage::WrongId { found: Box::new(self.id), wanted: Box::new(*id) });
@@ -99,10 +103,12 @@ impl Header {
 
 /// Bytes of magic and id.
 pub(crate) const ID_BYTES: usize = 8 + 4 + 8 + 8 + 8;
-/// Bytes of a header; four more where it knows of members, eight more with watches, twelve more with routing.
+/// The length of a header. It has four more bytes with members, eight more with watches, and twelve more with
+/// routing.
 pub(crate) const HEADER_BYTES: usize = ID_BYTES + 4 + 8 + 4 + 4;
 
-/// Which state a snapshot is of that begins so. Sessions and last replies follow, and may be long.
+/// Reads a snapshot's id from its first bytes. It does not need the sessions and cached replies that follow,
+/// which may be long.
 pub fn id_of(beginning: &[u8]) -> Result<SnapshotId, Damage> {
     if !MAGICS.iter().chain([&MAGIC_OF_STUBS]).any(|magic| beginning.starts_with(*magic)) {
         return Err(Damage::Magic);
@@ -119,7 +125,8 @@ pub fn bucket_bits_of(beginning: &[u8]) -> Option<u32> {
     Some(u32::from_le_bytes(*beginning.get(ID_BYTES..)?.first_chunk()?))
 }
 
-/// How long a header is and how much follows it before the first bucket, as far as its bytes have come.
+/// Returns the length of everything before the first bucket, or `None` if `bytes` do not yet hold the whole
+/// header.
 pub(crate) fn preamble_bytes(bytes: &[u8]) -> Option<usize> {
     let number = |at: usize| Some(u32::from_le_bytes(*bytes.get(at..)?.first_chunk()?) as usize);
     let (lanes, replies) = (number(HEADER_BYTES - 8)?, number(HEADER_BYTES - 4)?);
@@ -162,13 +169,13 @@ pub(crate) fn preamble(
     out
 }
 
-/// How long values are written.
+/// The form in which long values are written.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Form {
     Whole,
-    /// As stubs, which are only hashed.
+    /// As stubs, for hashing only. The values need not be on disk.
     Stubs,
-    /// As stubs, whose values are stored.
+    /// As stubs. The values are also stored on disk.
     StoredStubs,
 }
 

@@ -1,4 +1,7 @@
-//! The records that clients do not see.
+//! Recognises and indexes the records that clients do not see.
+//!
+//! Those with `PREFIX` belong to *named* commands, to which a client has given an id so that they run only
+//! once.
 
 use super::audit::is_audit;
 use super::record::{Record, View};
@@ -6,15 +9,17 @@ use quorate_core::base::Stamp;
 use quorate_resp::named::Owner;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Not UTF-8, so that no class prefix matches it. Its tail is arbitrary, so that no existing key does.
+/// The key prefix of the records of named commands. It is not UTF-8, so that no class prefix matches it. It
+/// ends in arbitrary bytes, so that no existing key has it.
 pub(crate) const PREFIX: &[u8; 16] = b"\xffonce\xff\x9c\x41\xe7\x02\x5b\xd8\x36\xaf\x71\xc4";
 
-/// Follows the prefix in the key of an owner's horizon. No client id begins with it.
+/// Follows the prefix in the key of an owner's *horizon*: the time at or below which unknown client ids are
+/// refused, because their records may have been evicted. No client id begins with this byte.
 pub(crate) const OWNED_HORIZON: u8 = 0xff;
 /// The field of a client's record that names its owner.
 pub(crate) const OWNER_FIELD: &[u8] = b"owner";
 
-/// Whether the key is reserved, for these records or for those of large values.
+/// Whether the key is reserved: for named commands, the audit trail or large values.
 #[inline]
 pub(crate) fn is_hidden(key: &[u8]) -> bool {
     key.first_chunk().is_some_and(|prefix| {
@@ -36,20 +41,21 @@ pub(crate) fn owner_of(record: &Record) -> Owner {
     encoded.and_then(<[u8]>::first_chunk).map_or(Owner::NONE, |bytes| Owner(u32::from_le_bytes(*bytes)))
 }
 
-/// What the records of one owner take.
+/// The number and size of one owner's records.
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Share {
     pub records: usize,
     pub bytes: u64,
 }
 
-/// These records in a table, by owner and deadline. It is a function of the records, and is not stored.
+/// The records of named commands in a table, by owner and deadline. The index is derived from the records,
+/// and is not stored.
 #[derive(Default, PartialEq, Eq, Debug)]
 pub(crate) struct Hidden {
     pub(crate) keys: BTreeSet<(Owner, Stamp, Box<[u8]>)>,
-    /// Invariant: none is empty.
+    /// Invariant: no share is empty.
     pub(crate) shares: BTreeMap<Owner, Share>,
-    /// Invariant: the sum of their weights.
+    /// Invariant: the logical bytes of the records in `keys`.
     pub(crate) bytes: u64,
     /// The records of the audit trail, which neither expire nor are evicted.
     pub audit: super::audit::Index,
@@ -59,7 +65,7 @@ impl Hidden {
     pub fn len(&self) -> usize {
         self.keys.len()
     }
-    /// The table has gained this record.
+    /// Indexes a record that the table has gained, if it is hidden.
     #[inline]
     pub fn add(&mut self, record: &Record) {
         if is_named(record.key()) {
@@ -68,7 +74,7 @@ impl Hidden {
             self.audit.add(record);
         }
     }
-    /// The table has lost this record.
+    /// Removes a record that the table has lost from the index.
     #[inline]
     pub fn remove(&mut self, record: &Record) {
         if !self.keys.is_empty() && is_named(record.key()) {

@@ -5,7 +5,8 @@ use super::{Place, audit, chunks};
 use quorate_core::base::SortedMap;
 use std::collections::BTreeSet;
 
-/// How much of one tree the copy has. Invariant: it equals the first `copied` entries.
+/// How much of one tree of a collection has been copied. Invariant: the copy equals the first `copied`
+/// entries.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Prefix {
     pub copied: usize,
@@ -17,14 +18,14 @@ pub(crate) struct Journal {
     /// The buckets before this one have been copied.
     pub cursor: usize,
     pub dirty: BTreeSet<Box<[u8]>>,
-    /// About the memory of `dirty`.
+    /// The approximate memory of `dirty`.
     pub dirty_bytes: usize,
     /// The collections with pages whose edits are sent one by one.
     pub followed: SortedMap<Box<[u8]>, [Prefix; TREES_MAX]>,
 }
 
 impl Journal {
-    /// The key was created or deleted.
+    /// Records that the key was created or deleted.
     #[inline(never)]
     pub fn note_replaced(&mut self, place: Place, key: &[u8]) {
         self.followed.remove(key);

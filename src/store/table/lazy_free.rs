@@ -1,4 +1,5 @@
-//! What is no longer part of the state and still takes memory: dropped in bounded steps, so that FLUSHALL pauses nobody.
+//! A queue of data that has left the state but still takes memory. It is freed in bounded steps, so that
+//! `FLUSHALL` causes no pause.
 
 use super::bucket::Buckets;
 use super::deadlines::Deadlines;
@@ -11,7 +12,7 @@ use std::sync::Arc;
 /// A hash with more fields than this is dropped in steps.
 const FIELDS_AT_ONCE: usize = 64;
 
-/// Things to be dropped.
+/// The data that waits to be freed.
 #[derive(Default)]
 pub(crate) struct DropQueue {
     fields: Vec<Fields>,
@@ -37,7 +38,7 @@ impl DropQueue {
             self.fields.push(fields);
         }
     }
-    /// Whoever is the last to need these buckets gives them here.
+    /// Queues the records of these buckets if this is the last reference to them.
     pub fn bury_buckets(&mut self, buckets: Arc<Buckets>) {
         self.records.extend(
             Arc::into_inner(buckets).into_iter().flat_map(Buckets::into_slots).map(|slots| (slots, true)),
@@ -51,14 +52,14 @@ impl DropQueue {
             self.deadlines.push(deadlines);
         }
     }
-    /// Takes over what another holds.
+    /// Takes over the contents of another queue.
     pub fn join(&mut self, other: DropQueue) {
         self.fields.extend(other.fields);
         self.records.extend(other.records);
         self.deadlines.extend(other.deadlines);
     }
 
-    /// Drops about `count` things; how many it did.
+    /// Frees about `count` items. Returns how many it freed.
     pub fn step(&mut self, count: usize, storage: &mut Storage) -> usize {
         let mut done = 0;
         while done < count {

@@ -1,4 +1,4 @@
-//! [`LeafHasher`]: lets short inputs wait for each other, so that they are hashed side by side.
+//! [`LeafHasher`]: buffers short inputs, so that several are hashed in parallel.
 
 use crate::values::{HASHED_TOGETHER_BYTES_MAX, hash_all};
 use blake3::Hash;
@@ -7,7 +7,7 @@ use std::ops::Range;
 const INPUTS_MAX: usize = 64;
 const BYTES_MAX: usize = 32 << 10;
 
-/// Takes the number, the hash and the length of an input.
+/// A callback that receives the number, the hash and the length of an input.
 type Done<'a> = &'a mut dyn FnMut(usize, Hash, usize);
 
 #[derive(Default)]
@@ -18,7 +18,7 @@ pub(super) struct LeafHasher {
 }
 
 impl LeafHasher {
-    /// The result comes in this call, in a later one, or in `finish`.
+    /// Adds an input. Its hash is reported in this call, in a later one, or in `finish`.
     pub fn add(&mut self, number: usize, bytes: &[u8], done: Done<'_>) {
         if HASHED_TOGETHER_BYTES_MAX < bytes.len() {
             return done(number, blake3::hash(bytes), bytes.len());

@@ -6,7 +6,7 @@ use crate::table::{Place, Table};
 /// Above the length of any hidden key, so no page that the command creates can be mistaken for the record.
 const COMPARED_BYTES_MAX: usize = 1024;
 
-/// It is valid until another key of a client is written.
+/// A locator is valid until another client key is written.
 #[derive(Clone, Copy)]
 pub(crate) struct Locator<'k> {
     pub key: &'k [u8],

@@ -1,7 +1,9 @@
-//! One digest over all buckets, kept up to date by rehashing what has changed (Merkle 1987, with a fan-out of 16).
+//! A Merkle tree over all buckets, kept up to date by rehashing only what has changed (Merkle 1987, with a
+//! fan-out of 16).
 //!
-//! A write costs one bit. When somebody wants the digest, what has changed since the last is hashed in bounded steps; leaves may change
-//! meanwhile, if whoever changes one that still waits hands in its digest before ([`Tree::is_pending`], [`Tree::settle`]).
+//! A write only sets one bit. When a digest is requested, the leaves that have changed since the previous
+//! digest are hashed in bounded steps. Leaves may change meanwhile, but the caller must first supply the old
+//! digest of a leaf that is still pending ([`Tree::is_pending`], [`Tree::settle`]).
 
 use super::bits::Bits;
 use super::leaf_hasher::LeafHasher;
@@ -12,11 +14,11 @@ const FAN_OUT: usize = 16;
 /// Distinguishes the bytes of a node from those of a leaf.
 const NODE: u8 = 1;
 
-/// The last bytes of a leaf's digest are its length, so whoever is sent a leaf knows from what is certified how much may come. 28 bytes of
-/// the hash are left.
+/// The last bytes of a leaf's digest hold the leaf's length, so a receiver knows from the certified digest
+/// how many bytes to expect. That leaves 28 bytes of the hash.
 const LENGTH: usize = 4;
 
-/// The digest of a leaf of so many bytes, with this hash.
+/// Builds the digest of a leaf from its hash and its length.
 pub(crate) fn leaf_digest(hash: blake3::Hash, length: usize) -> Digest {
     let mut digest = *hash.as_bytes();
     let length = u32::try_from(length).unwrap_or(u32::MAX);
@@ -31,13 +33,14 @@ pub(crate) fn leaf_bytes(digest: Digest) -> usize {
 
 /// A tree of digests over a fixed number of leaves.
 pub(crate) struct Tree {
-    /// Leaves first, the root last. All zero stands for nothing below. A level is allocated when it gets another digest.
+    /// The digests of each layer, from the leaves to the root. An all-zero digest means an empty subtree. A
+    /// layer is allocated when it gets its first other digest.
     layers: Vec<Vec<Digest>>,
     /// Leaves that have changed since the newest digest was begun.
     changed: Bits,
-    /// Leaves whose digest the one in the making still lacks.
+    /// The leaves that the digest in progress has yet to hash.
     pending: Bits,
-    /// By level above the leaves: whose digest must be computed anew.
+    /// For each layer above the leaves, the nodes whose digest must be computed again.
     dirty: Vec<Bits>,
 }
 
@@ -51,7 +54,7 @@ impl Tree {
         let layers = vec![Vec::new(); 1 + dirty.len()];
         Tree { layers, changed: Bits::new(leaves), pending: Bits::new(leaves), dirty }
     }
-    /// A leaf's content will differ.
+    /// Marks a leaf as changed, for the next digest.
     #[inline(always)]
     pub fn mark(&mut self, leaf: usize) {
         self.changed.insert(leaf);
@@ -60,7 +63,7 @@ impl Tree {
     pub fn is_marked(&self, leaf: usize) -> bool {
         self.changed.contains(leaf)
     }
-    /// All leaves are going to be empty.
+    /// Marks all non-empty and pending leaves as changed, because all leaves are about to be emptied.
     pub fn clear(&mut self) {
         for (at, digest) in self.layers[0].iter().enumerate() {
             if *digest != Digest::default() {
@@ -72,20 +75,20 @@ impl Tree {
         }
     }
 
-    /// Begins a digest of the leaves as they are now. The last has been made.
+    /// Begins a digest of the leaves as they are now. The previous digest must be finished.
     pub fn begin(&mut self) {
         assert_eq!(self.pending.len(), 0, "one digest at a time");
         std::mem::swap(&mut self.changed, &mut self.pending);
     }
-    /// How many leaves' digests the one in the making lacks.
+    /// The number of leaves that the digest in progress has yet to hash.
     pub fn leaves_lacking(&self) -> usize {
         self.pending.len()
     }
-    /// What it lacks, about, in nodes: a leaf counts twice, for the one above it changes with it.
+    /// The approximate remaining work, in nodes. A leaf counts twice, because its parent changes with it.
     pub fn lacking(&self) -> usize {
         2 * self.pending.len() + self.dirty.iter().map(Bits::len).sum::<usize>()
     }
-    /// Whether the digest in the making lacks this leaf's.
+    /// Whether the digest in progress has yet to hash this leaf.
     pub fn is_pending(&self, leaf: usize) -> bool {
         self.pending.contains(leaf)
     }
@@ -93,24 +96,24 @@ impl Tree {
     pub fn prefetch(&self, leaf: usize) {
         self.layers[0].get(leaf).into_iter().for_each(|digest| Lines::of(digest).prefetch());
     }
-    /// The leaves that it lacks, in the order in which `step` takes them.
+    /// The pending leaves, in the order in which `step` takes them.
     pub fn pending(&self) -> impl Iterator<Item = usize> {
         self.pending.iter()
     }
     pub fn first_pending(&mut self) -> Option<usize> {
         self.pending.first()
     }
-    /// The leaf has been read. The caller must `settle` it before the next `step` or `clear`.
+    /// Marks a leaf as read. The caller must `settle` it before the next `step` or `clear`.
     pub fn promise(&mut self, leaf: usize) {
         self.pending.remove(leaf);
     }
-    /// A pending leaf's digest.
+    /// Supplies the digest of a pending leaf.
     pub fn settle(&mut self, leaf: usize, digest: Digest) {
         self.pending.remove(leaf);
         self.set(0, leaf, digest);
     }
-    /// Hashes about `budget` bytes of what is pending. The digest over all leaves, as they were when it was begun, once it is done.
-    /// `leaf` gives a leaf's digest and how many bytes it cost.
+    /// Hashes about `budget` bytes. Once all is hashed, returns the root digest over the leaves as they were
+    /// at `begin`. `leaf` returns a leaf's digest and its cost in bytes.
     pub fn step(
         &mut self,
         mut budget: usize,
@@ -151,7 +154,7 @@ impl Tree {
         }
     }
 
-    /// Hashes the dirty nodes of a level until the budget is spent, and returns the rest of it.
+    /// Hashes the dirty nodes of a layer until the budget is spent, and returns the remaining budget.
     fn hash_nodes(&mut self, height: usize, mut budget: usize) -> usize {
         let (mut hasher, mut bytes) = (LeafHasher::default(), [NODE; 1 + FAN_OUT * size_of::<Digest>()]);
         while 0 < budget
@@ -221,7 +224,7 @@ mod tests {
         }
     }
 
-    /// Whoever paces a digest by what lacks would else make all nodes above the leaves at once.
+    /// Otherwise a caller that paces a digest by `lacking` would hash all inner nodes in one step.
     #[test]
     fn something_lacks_until_the_root_is_made() {
         let mut tree = Tree::new(300);

@@ -1,8 +1,13 @@
-//! All records, cut into buckets by a keyed hash of their keys.
+//! The hash table of all records, divided into buckets by a keyed hash of their keys.
 //!
-//! A key never moves to another bucket, so a bucket's number is a cursor that SCAN can hand out, a leaf that the digest can name, and
-//! a piece that a snapshot can save. Every change of a record goes through [`Table`], which keeps what depends on the records in step:
-//! counts, deadlines, watches, and the digest and the snapshot in the making, which keep what they need of a bucket before it changes.
+//! A key never moves to another bucket. So a bucket's number serves as a `SCAN` cursor, as a leaf of the
+//! digest's Merkle tree, and as a unit of a snapshot. Every change of a record goes through [`Table`], which
+//! keeps the derived state consistent: counts, deadlines and watches. It also lets a digest or snapshot in
+//! progress preserve what it needs of a bucket before the bucket changes.
+//!
+//! A key's *mark* is the low 32 bits of its hash, and its *place* is its bucket and mark. A record's *weight*
+//! is its logical size in bytes. A *cold* value is on disk only, and the table holds a *stub* that refers to
+//! it.
 
 pub(crate) mod audit;
 pub(crate) mod bits;
@@ -60,26 +65,30 @@ use timers::Timers;
 use usage::Usage;
 use watches::Watches;
 
-/// Whoever saves or hashes the state must look at what goes before it goes. If these are more logical bytes, they are handed over whole
-/// instead: once, for then nobody waits for them any more.
+/// A running snapshot or digest must read each bucket before it is cleared. If the table has more logical
+/// bytes than this, `clear` hands all buckets over to them instead. That happens at most once, because they
+/// then no longer need the live table.
 const CLEARED_EACH_BYTES: u64 = 1 << 20;
-/// A purge ends after so many logical bytes, for the same reason, but not before as many records.
+/// A purge of expired records stops after this many logical bytes, because a running snapshot or digest must
+/// read them first. It does not stop for this reason before `PURGED_MIN` records.
 const PURGED_BYTES: u64 = 8 << 20;
 const PURGED_MIN: usize = 64;
 
-/// The records of a bucket. Their order in it tells of its past, in which replicas with equal states may differ; their replies must not.
+/// Returns the records of a bucket, sorted by key. Their stored order depends on the table's history, which
+/// may differ between replicas with equal states, so replies must not depend on it.
 pub(super) fn in_order(bucket: Bucket<'_>) -> Vec<&Record> {
     let mut records: Vec<&Record> = bucket.iter().collect();
     key_order::sort(&mut records);
     records
 }
 
-/// What keys are hashed with: the same on all replicas, and hard to guess for clients, who could otherwise fill one bucket.
+/// The key of the hash function. It is the same on all replicas, and hard to guess for clients, who could
+/// otherwise fill one bucket.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct HashKey(pub [u8; 16]);
 
 impl HashKey {
-    /// The key that belongs to a secret or an id of the cluster.
+    /// Derives the key from a secret or an id of the cluster.
     pub fn derive(cluster: &[u8]) -> HashKey {
         let derived = blake3::derive_key("quorate 2026-11 store bucket hash", cluster);
         HashKey(*derived.first_chunk().expect("32 bytes begin with 16"))
@@ -89,12 +98,12 @@ impl HashKey {
     }
 }
 
-/// Something that differs when the hash key differs.
+/// A fingerprint of the hash key.
 pub(super) fn key_check(hasher: &SipHasher13) -> u64 {
     hasher.hash(b"quorate hash key check")
 }
 
-/// Where a key's record is, if there is one: the two halves of its hash that are used.
+/// Locates a key's record by two parts of the key's hash.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(super) struct Place {
     pub bucket: u32,
@@ -106,7 +115,7 @@ pub(super) struct Table {
     hasher: SipHasher13,
     /// The address, length and place of the key that `remember` was given.
     hashed: Option<(usize, usize, Place)>,
-    /// By how much a hash is shifted to give its bucket.
+    /// A hash is shifted right by this many bits to give its bucket.
     shift: u32,
     buckets: Buckets,
     /// Invariant: number of records.
@@ -124,21 +133,22 @@ pub(super) struct Table {
     /// A second snapshot in progress, for a backup.
     export: Option<Box<Saving>>,
     drop_queue: DropQueue,
-    /// Invariant: every bucket that has records. FLUSHALL looks at these, so that it costs no more than what it takes out cost.
+    /// Invariant: includes every bucket that has records. `FLUSHALL` visits only these, so it costs no more
+    /// than inserting the records did.
     used: Bits,
-    /// Invariant: no key of a watch has changed since it was added.
+    /// Invariant: no watched key has changed since its watch was added.
     watches: Watches,
     /// The keys that search indexes have yet to read again.
     changes: Changes,
-    /// Invariant: the sum of the search indexes' accounts.
+    /// Invariant: the sum of the bytes charged to the search indexes.
     pub index_bytes: u64,
-    /// It has held a record with fields.
+    /// Whether the table has ever held a record with fields.
     has_fields: bool,
     /// Invariant: each sum covers exactly the records with its prefix.
     usage: Usage,
     /// Invariant: counts exactly the keys outside database 0.
     pub databases: databases::Databases,
-    /// Invariant: lists exactly the records of named commands.
+    /// Invariant: lists exactly the hidden records of commands that clients have named for deduplication.
     hidden: Hidden,
     /// Invariant: counts exactly the references in the records.
     blobs: Index,
@@ -154,17 +164,17 @@ pub(super) struct Table {
     undo: undo::Undo,
 }
 
-/// What a change needs of the old value.
+/// How a change uses the record's old value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Access {
     Edit,
     Replace,
-    /// The value stays.
+    /// Only the deadline changes.
     Deadline,
 }
 
 impl Table {
-    /// Without records, of `2^bits` buckets.
+    /// Creates an empty table with `2^bits` buckets.
     pub fn new(key: HashKey, bits: u32) -> Table {
         assert!((1..=24).contains(&bits), "between 2 and 2^24 buckets");
         Table {
@@ -207,7 +217,8 @@ impl Table {
             _ => self.hash(key),
         }
     }
-    /// Spares `place` hashing this very slice again. The caller must pass `None` before the key's bytes change or are freed.
+    /// Caches the place of this exact slice, so that `place` need not hash it again. The caller must pass
+    /// `None` before the key's bytes change or are freed.
     #[inline]
     pub fn remember(&mut self, key: Option<(&[u8], Place)>) {
         self.hashed = key.map(|(key, place)| (key.as_ptr().addr(), key.len(), place));
@@ -221,7 +232,7 @@ impl Table {
     pub fn field_mark(&self, name: &[u8]) -> u32 {
         self.hasher.hash(name) as u32
     }
-    /// Something that differs when the hash key differs.
+    /// A fingerprint of the hash key.
     pub fn key_check(&self) -> u64 {
         key_check(&self.hasher)
     }
@@ -231,7 +242,7 @@ impl Table {
     pub fn len(&self) -> usize {
         self.len
     }
-    /// Logical bytes.
+    /// The logical bytes of all records.
     pub fn memory(&self) -> u64 {
         self.memory
     }
@@ -252,7 +263,7 @@ impl Table {
     pub fn used(&self) -> impl Iterator<Item = Bucket<'_>> {
         self.used.iter().map(|at| self.buckets.get(at))
     }
-    /// The buckets with records, from `start` on and then from the first.
+    /// The buckets with records, starting at `start` and wrapping around.
     pub fn buckets_around(&self, start: usize) -> impl Iterator<Item = (usize, Bucket<'_>)> {
         let numbers = self.used.from(start).chain(self.used.iter().take_while(move |at| *at < start));
         numbers.map(|at| (at, self.buckets.get(at))).filter(|(_, bucket)| 0 < bucket.len())
@@ -329,11 +340,11 @@ impl Table {
     pub fn usage(&self) -> &Usage {
         &self.usage
     }
-    /// Makes `usage` know these prefixes.
+    /// Makes `usage` track the size of the keys with these prefixes.
     pub fn track_usage(&mut self, prefixes: &[Vec<u8>]) {
         self.usage.track(prefixes, self.buckets.records());
     }
-    /// Makes `usage` know the size of the keys without a deadline.
+    /// Makes `usage` track the size of the keys without a deadline.
     pub fn track_lasting(&mut self) {
         self.usage.track_lasting(self.buckets.records());
     }
@@ -357,12 +368,12 @@ impl Table {
     pub fn peek(&self, place: Place, key: &[u8]) -> Option<&Record> {
         self.buckets.find(place, |record| record.key() == key)
     }
-    /// A record of this table with its value. It blocks if that is cold and was not prefetched.
+    /// Returns a record of this table with its value. Blocks if the value is cold and was not prefetched.
     #[inline(always)]
     pub fn load<'t>(&'t self, record: &'t Record) -> &'t Record {
         if record.is_cold() { self.storage.load(record, |name| self.field_mark(name)) } else { record }
     }
-    /// Like `load` for a stub, but the table keeps nothing.
+    /// Like `load` for a stub, but the table does not keep the loaded record.
     pub fn copy(&self, stub: &Record) -> Record {
         self.storage.inflate(stub, |name| self.field_mark(name))
     }
@@ -373,7 +384,7 @@ impl Table {
         self.buckets.at(place)
     }
 
-    /// Changes the record of `key`, if there is one. `change` leaves its key as it is.
+    /// Changes the record of `key`, if there is one. `change` must not alter the key.
     pub fn update<R>(
         &mut self,
         place: Place,
@@ -382,7 +393,8 @@ impl Table {
     ) -> Option<R> {
         self.update_where(place, |record| record.key() == key, false, change)
     }
-    /// Does what `update` would if `slot` holds this client's key with a string of the same length, which changes no account.
+    /// A fast path for `update`. Overwrites the value in place if `slot` holds this key with a string of the
+    /// same length, so that no size accounting changes. Returns whether it did.
     #[inline(always)]
     pub fn overwrite(&mut self, (place, slot): (Place, usize), key: &[u8], value: &[u8]) -> bool {
         self.touch(place);
@@ -498,8 +510,8 @@ impl Table {
         result
     }
 
-    /// Changes a page, and returns how much it has grown. Nothing else depends on a page's contents but the count of references, which
-    /// is the caller's duty.
+    /// Changes a page, and returns by how much it has grown. Only the reference counts of chunks depend on a
+    /// page's contents, and the caller must update them.
     pub fn update_page<R>(
         &mut self,
         place: Place,
@@ -524,7 +536,7 @@ impl Table {
         (result, growth)
     }
 
-    /// Puts a record where there is none of its key.
+    /// Inserts a record whose key is not in the table.
     pub fn insert(&mut self, place: Place, mut record: Record) {
         assert!(!record.is_cold() || self.storage.acquire(&record), "a stub's value is stored");
         record.set_flags(0, CHANGED | NEW | USED);
@@ -586,7 +598,7 @@ impl Table {
         self.extents.change(place.bucket, (0, 0), lengths, &self.buckets);
     }
 
-    /// Takes the record of `key` out; whether there was one.
+    /// Removes the record of `key`. Returns whether there was one.
     pub fn remove(&mut self, place: Place, key: &[u8]) -> bool {
         self.remove_where(place, |r| r.key() == key)
     }
@@ -600,7 +612,8 @@ impl Table {
         Some(if record.is_cold() { self.copy(&record) } else { record })
     }
 
-    /// Takes out up to `count` of the records that are expired at `now`, the earliest first; how many. `expired` gets each key.
+    /// Removes up to `count` of the records that are expired at `now`, the earliest first, and returns their
+    /// number. Calls `expired` with each key.
     pub fn purge(&mut self, now: Stamp, count: usize, mut expired: impl FnMut(&[u8])) -> usize {
         let before = self.memory;
         for done in 0..count {
@@ -614,7 +627,8 @@ impl Table {
             let is_due = |r: &Record| r.deadline() == deadline;
             let mut due = self.search(place).filter(|r| is_due(r)).map(Record::key);
             let first = due.next().expect("every deadline is a record's");
-            // Where hashes are equal too, keys decide: which record a bucket shows first tells of its past.
+            // If the hashes are equal too, the smaller key goes first, because the order within a bucket
+            // depends on the replica's history.
             match due.min() {
                 Some(other) => {
                     let key = first.min(other).to_vec();
@@ -630,13 +644,14 @@ impl Table {
         count
     }
 
-    /// Takes all records out. They are dropped in later steps. A few are dropped at once, so that repeated clearing cannot outrun
-    /// the dropping.
+    /// Removes all records. Their memory is freed in later steps. A few are freed at once, so that repeated
+    /// clearing cannot outrun the freeing.
     pub fn clear(&mut self) {
         self.keep_released();
         let waits = self.digesting.waits() || self.saving.as_ref().is_some_and(|saving| saving.waits());
         let waits = waits || self.export.as_ref().is_some_and(|export| export.waits());
-        // To drop much at once keeps everybody waiting as well; but what is to be dropped later must not gather.
+        // Freeing a large table at once would also cause a pause. But it is deferred only if the queue is
+        // empty, so that garbage cannot pile up.
         let is_dear = (waits || self.drop_queue.is_empty()) && CLEARED_EACH_BYTES < self.memory;
         let is_ordered =
             [&self.saving, &self.export].into_iter().flatten().any(|it| it.is_ordered && it.waits());
@@ -694,7 +709,7 @@ impl Table {
         }
     }
 
-    /// Takes over what an abandoned table still has to drop, and its records.
+    /// Takes over the records and the drop queue of a replaced table, to free them in steps.
     pub fn inherit(&mut self, mut other: Table) {
         other.replace_export(None);
         other.abandon_saving();
@@ -706,12 +721,13 @@ impl Table {
         self.drop_queue.bury_originals(other.digesting.originals);
         self.drop_queue.join(other.drop_queue);
     }
-    /// Drops about `count` things that are no longer part of the state; how many.
+    /// Frees about `count` items that are no longer part of the state. Returns how many it freed.
     pub fn drop_step(&mut self, count: usize) -> usize {
         if self.drop_queue.is_empty() { 0 } else { self.drop_queue.step(count, &mut self.storage) }
     }
 
-    /// Makes the next digest read one of `shares` of the buckets, even if they were not written. Returns whether any is in use.
+    /// Divides the buckets into `shares` parts, and makes the next digest hash part `share` even if it was
+    /// not written. Returns whether any bucket of that part is in use.
     pub fn rehash(&mut self, share: usize, shares: usize) -> bool {
         let mut is_any = false;
         self.digesting.distrusted[0] = Some((share, shares));
@@ -721,7 +737,7 @@ impl Table {
         }
         is_any
     }
-    /// Begins a digest of the present records. The last has been made or abandoned.
+    /// Begins a digest of the current records. The previous digest must be finished or abandoned.
     pub fn begin_digest(&mut self) {
         self.digesting.begin(if self.storage.is_separated {
             format::Form::Stubs
@@ -729,11 +745,11 @@ impl Table {
             format::Form::Whole
         });
     }
-    /// What the digest in the making lacks, in nodes of its tree.
+    /// The remaining work of the digest in progress, in nodes of its Merkle tree.
     pub fn digest_lacking(&self) -> usize {
         self.digesting.lacking()
     }
-    /// Hashes about `budget` bytes of what the digest in the making lacks. The digest, when it is made.
+    /// Hashes about `budget` bytes for the digest in progress. Returns the digest once it is complete.
     pub fn digest_step(&mut self, budget: usize) -> Option<Digest> {
         let digest = self.digesting.step(&mut self.buckets, &mut self.storage, budget)?;
         if let Some(buckets) = self.digesting.thaw() {
@@ -747,11 +763,11 @@ impl Table {
         assert!(self.saving.is_none(), "one snapshot at a time");
         self.saving = Some(Box::new(saving));
     }
-    /// The snapshot in the making.
+    /// The snapshot in progress.
     pub fn saving(&mut self) -> Option<&mut Saving> {
         self.saving.as_deref_mut()
     }
-    /// How many logical bytes of the snapshot in the making nobody has taken.
+    /// The logical bytes of the snapshot in progress that have not yet been taken as chunks.
     pub fn saving_lacking(&self) -> u64 {
         self.saving.as_deref().map_or(0, Saving::lacking)
     }
@@ -759,7 +775,7 @@ impl Table {
     pub fn saving_ready_bytes(&self) -> usize {
         self.saving.as_deref().map_or(0, Saving::ready_bytes)
     }
-    /// Saves about `budget` bytes of buckets; true when the snapshot is complete.
+    /// Saves about `budget` bytes of buckets. Returns true when the snapshot is complete.
     pub fn save_step(&mut self, budget: usize) -> bool {
         let Some(saving) = &mut self.saving else { return false };
         if let Some(why) = &saving.read_ahead.failure {
@@ -767,7 +783,7 @@ impl Table {
         }
         saving.step(&mut self.buckets, &mut self.storage, budget)
     }
-    /// Ends the snapshot in the making.
+    /// Ends the snapshot in progress.
     pub fn abandon_saving(&mut self) {
         if let Some(saving) = self.saving.take() {
             saving.abandon(&mut self.drop_queue);
@@ -823,7 +839,7 @@ impl Table {
         assert_eq!((&self.deadlines, &self.field_deadlines), (&of_keys, &of_fields));
     }
 
-    /// The records at this place are going to change.
+    /// Must be called before the records at this place change.
     #[inline(always)]
     fn touch(&mut self, place: Place) {
         if self.saving.is_some() || self.export.is_some() || self.digesting.waits() {
@@ -832,7 +848,8 @@ impl Table {
             self.digesting.mark(place.bucket as usize);
         }
     }
-    /// The records of a bucket that have this mark, or all of them, are going to change.
+    /// Lets a running digest, snapshot or export preserve the records of a bucket before they change: those
+    /// with this mark, or all if it is `None`.
     #[inline(never)]
     fn preserve(&mut self, at: usize, mark: Option<u32>) {
         self.digesting.before_change(at, &mut self.buckets, &mut self.storage, mark);
@@ -900,7 +917,8 @@ mod tests {
         table
     }
 
-    /// Whoever knows the hash key finds such two: replicas would come to differ by which of them is gone.
+    /// Anyone who knows the hash key can find two such keys. Replicas would diverge if they purged different
+    /// ones.
     #[test]
     fn of_two_that_expire_at_once_and_have_equal_hashes_the_smaller_key_goes_first() {
         let (empty, mut seen) = (table(&[]), HashMap::new());

@@ -45,10 +45,11 @@ pub(crate) struct Model {
     pub settings: Settings,
     /// The log time from which the model has work, or zero.
     pub timer: Stamp,
-    /// The lowest round that has not closed, and when the previous one did.
+    /// The lowest round that has not closed. `opened_at` is when the previous round closed.
     pub open: u64,
     pub opened_at: Stamp,
-    /// The rounds below it have an aggregate. Invariant: `aggregated <= open`, and between entries they are equal.
+    /// The rounds below this one have an aggregate. Invariant: `aggregated <= open`, and between entries they
+    /// are equal.
     pub aggregated: u64,
     /// The native client of each worker, or 0.
     pub clients: Vec<u8>,
@@ -101,7 +102,7 @@ impl Model {
         })
     }
 
-    /// The oldest retained round, and with a rate the oldest retained version.
+    /// The oldest retained round. With a learning rate, it is also the oldest retained version.
     pub fn oldest(&self) -> u64 {
         self.aggregated.saturating_sub(self.settings.retained())
     }
@@ -112,7 +113,7 @@ impl Model {
     }
 }
 
-/// What a field takes beside its value, and a chunk beside its bytes, at most.
+/// An upper bound of a field's bytes in addition to its value. `CHUNK_OVERHEAD` is the same for a chunk.
 pub(crate) const FIELD_BYTES: u64 = FIELD_OVERHEAD + 32;
 
 const CHUNK_OVERHEAD: u64 = 104;

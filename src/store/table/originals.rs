@@ -1,7 +1,9 @@
 //! [`Originals`]: copies of the records that have changed since a digest or a snapshot began, for the buckets that it has yet to read.
 //!
-//! Without them a write would have to wait until its whole bucket is read. In a large table, the first writes would then do all the work
-//! in one burst, and a snapshot would hold a second copy of the state in memory.
+//! Without them a write would have to wait until its whole bucket is read. In a large table, the first writes
+//! would then do all the work at once, and a snapshot would hold a second copy of the state in memory.
+//!
+//! Records are identified by their *place*: their bucket and their *mark*, the low 32 bits of the key's hash.
 
 use super::Place;
 use super::bucket::{Bucket, Buckets};
@@ -11,12 +13,12 @@ use super::storage::Handles;
 use smallvec::SmallVec;
 use std::mem::replace;
 
-/// Reading a bucket of at most this many records costs about as much as keeping one.
+/// Reading a bucket of at most this many records costs about as much as copying one record.
 const SHORT_MAX: usize = 8;
 /// Copying a larger record would cost as much as reading the rest of its bucket.
 const COPIED_BYTES_MAX: u64 = 16 << 10;
 
-/// By bucket. It is as long as needed.
+/// The copies, indexed by bucket. The vector grows as needed.
 #[derive(Default)]
 pub(crate) struct Originals(Vec<Changed>);
 
@@ -40,7 +42,8 @@ fn is_short(buckets: &Buckets, at: usize) -> bool {
 }
 
 impl Originals {
-    /// Keeps the records with this mark, unless it already has. Returns false if the caller must read the bucket now instead.
+    /// Copies the records with this mark, unless they were already copied. Returns false if the caller must
+    /// read the bucket now instead.
     pub fn keep(&mut self, at: usize, buckets: &Buckets, mark: Option<u32>) -> bool {
         let Some(mark) = mark.filter(|_| !is_short(buckets, at)) else { return false };
         let records = buckets.at(Place { bucket: at as u32, mark });
@@ -51,7 +54,7 @@ impl Originals {
         true
     }
 
-    /// Keeps these as the records with this mark, unless it already has some.
+    /// Stores `copies` as the original records with this mark, unless that mark already has originals.
     pub fn keep_copies(&mut self, at: usize, mark: u32, copies: impl Iterator<Item = Record>) {
         if self.0.len() <= at {
             self.0.resize_with((at + 1).next_power_of_two(), Changed::default);
@@ -68,7 +71,8 @@ impl Originals {
         self.0.get(at).map_or((&[], &[]), |changed| (&changed.marks, &changed.records))
     }
 
-    /// Of places that are about to change, takes out those whose buckets must be read first, and returns these buckets.
+    /// Removes from `places` those in short buckets, which must be read before they change, and returns the
+    /// numbers of these buckets.
     pub fn take_short(&self, places: &mut Group<Place>, buckets: &Buckets) -> Group<usize> {
         let mut numbers = Group::new();
         places.retain(|place| {
@@ -80,7 +84,8 @@ impl Originals {
         numbers
     }
 
-    /// The wanted ones of the records at these places that have not changed, each once.
+    /// Returns the distinct handles of the records at these places that have not changed and that `is_wanted`
+    /// accepts.
     pub fn unchanged(&self, places: &[Place], buckets: &Buckets, is_wanted: fn(&Record) -> bool) -> Handles {
         self.prefetch(places);
         let mut handles = Handles::new();

@@ -1,8 +1,10 @@
-//! Prefetches what the next commands of a batch will touch. Skipping this changes no result.
+//! Prefetches into the CPU cache what the next commands of a batch will touch. Skipping this changes no
+//! result.
 //!
-//! A command on a large store misses the cache and the TLB twice in a row: for the record, then for its value. The processor overlaps only
-//! page walks that are close together, and a prefetch instruction waits for its walk. So each of the two steps requests one line for a whole
-//! group of commands in a short loop. The other cache lines are prefetched while earlier commands run.
+//! A command on a large store misses the cache and the TLB twice in a row: for the record, then for its
+//! value. The processor overlaps only page walks that are close together, and a prefetch instruction waits
+//! for its walk. So each of the two steps requests one line for a whole *group* of consecutive commands in a
+//! short loop. The other cache lines are prefetched while earlier commands run.
 
 use super::collection::Node;
 use super::record::{Record, View};
@@ -13,15 +15,15 @@ use quorate_resp::batch::{Frame, Frames};
 use smallvec::SmallVec;
 use std::cell::Cell;
 
-/// The pages of so many keys fit the first-level TLB.
+/// The number of commands in a group. The memory pages of this many keys fit the first-level TLB.
 pub(crate) const GROUP_LEN: usize = 32;
-/// A value is prefetched this many commands before its own.
+/// A value is prefetched this many commands before the command that uses it.
 pub(super) const AHEAD: usize = 4;
 /// A longer first argument is rarely a key.
 const KEY_BYTES_MAX: usize = 256;
 /// The processor prefetches the rest of a longer string by itself.
 const STRING_BYTES_MAX: usize = 512;
-/// Most records lie within so many lines from their home slot on.
+/// Most records lie within this many cache lines of the slot at which their lookup starts.
 const SLOT_LINES: usize = 3;
 
 /// One value for each command of a group.
@@ -42,7 +44,8 @@ impl Lines {
     pub fn prefetch_first(self) {
         line(self.0);
     }
-    /// The number of steps depends only on the length, so that it is predicted.
+    /// Prefetches all lines. The number of iterations depends only on the length, so that the branch is
+    /// predicted well.
     #[inline(always)]
     pub fn prefetch(self) {
         let Lines(mut at, end) = self;
@@ -95,7 +98,8 @@ struct Found {
 /// Iterates over the commands of a batch, and prefetches the record of each command's first argument.
 pub(crate) struct Commands<'a> {
     reader: Frames<'a>,
-    /// The batch has waited for its quorum, and has left the cache. Each command prefetches the part that lies this far ahead of it.
+    /// The length of the current group. The batch has left the CPU cache while it waited for its quorum, so
+    /// each command prefetches the batch's bytes that lie this far ahead.
     group_bytes: usize,
     /// The commands of the current group that have not been returned.
     left: usize,
@@ -214,8 +218,8 @@ pub(crate) fn upcoming(table: &mut Table, places: &[Place]) -> (Upcoming, [usize
     (Upcoming::new(found.map(|found| found.value).into()), found.map(|found| found.slot))
 }
 
-/// Addresses are computed in loops of their own, because few loads overlap if much lies between them. Returns whether it has found
-/// anything but strings.
+/// Finds and prefetches the records at these places. Returns whether any is not a string. Addresses are
+/// computed in separate loops, because few loads overlap if many instructions lie between them.
 fn find(table: &Table, places: &[Place], found: &mut [Found; GROUP_LEN]) -> bool {
     let buckets = &table.buckets;
     let mut homes = [0; GROUP_LEN];
@@ -270,7 +274,8 @@ fn marked(places: &[Place], contains: impl Fn(usize) -> bool) -> Group<Place> {
     Group::from_buf_and_len(kept, len)
 }
 
-/// Prefetches the fields and the roots of records whose own lines were requested. Each loop follows one more pointer.
+/// Prefetches the fields and the tree roots of records that were themselves already prefetched. Each loop
+/// follows one more pointer.
 #[inline(never)]
 pub(crate) fn contents<'r>(records: impl Iterator<Item = &'r Record> + Clone) {
     let views = records

@@ -1,4 +1,4 @@
-//! [`ReadAhead`]: prefetches the cold values of a scan. They do not enter the cache.
+//! [`ReadAhead`]: reads ahead the cold values (those on disk only) that a scan will need. They do not enter the cache.
 
 use super::record::Record;
 use super::storage::Storage;
@@ -19,9 +19,9 @@ pub(crate) enum Sequence {
 pub(crate) struct ReadAhead {
     reads: Reads,
     sequences: [Reads; 2],
-    /// The buckets whose values it has asked for.
+    /// The buckets whose values have been requested.
     window: Range<usize>,
-    /// The last call has found the values missing.
+    /// Whether the last call found that the values had not yet arrived.
     pub is_waiting: bool,
     /// Why a value could not be read.
     pub failure: Option<String>,
@@ -35,7 +35,8 @@ impl ReadAhead {
         ReadAhead { is_off: true, ..ReadAhead::default() }
     }
 
-    /// The end of the buckets at the start of `rest` whose values have arrived. `records` has those of a bucket that the scan reads.
+    /// Returns the end of the leading buckets of `rest` whose values have arrived. `records` returns the
+    /// records of a bucket that the scan will read.
     pub fn ready_until<'r, I: Iterator<Item = &'r Record>>(
         &mut self,
         rest: Range<usize>,

@@ -1,11 +1,13 @@
-//! A snapshot in the making, beside running traffic.
+//! Writes a snapshot incrementally, while writes continue.
 //!
-//! It is the state at the slot at which it began. Buckets are written in steps; one that is about to change and has not been written
-//! is written first, or leaves its `originals`. That is all that a write waits for: hashing what was written, and storing it, come
-//! when its chunk is taken. FLUSHALL hands over the old buckets, which then no longer change.
+//! The snapshot holds the state at the slot at which it began. Buckets are written in steps. If a bucket is
+//! about to change before it is written, it is either written at once or its old records are copied to
+//! `originals`. A write waits for nothing else, because the output is hashed and stored only when its chunk
+//! is taken. `FLUSHALL` hands over the old buckets, which then no longer change.
 //!
-//! A table whose values can be on disk writes stubs for long values, so no write waits for a read. Its buckets come in order, as merging a
-//! delta needs: the bytes of one that was written early wait for their turn.
+//! A table whose values can be on disk writes *stubs* (references) for long values, so no write waits for a
+//! read. Its buckets are output in order, which merging a delta requires, so a bucket that was written early
+//! is buffered until its turn.
 
 use super::bits::Bits;
 use super::bucket::Buckets;
@@ -34,7 +36,8 @@ pub(crate) enum Content {
     Whole,
     /// All records, with stubs for long values.
     Stubs,
-    /// The same, and the next delta begins here. With a delta, only its records.
+    /// Like `Stubs`, and this snapshot is the base of the next delta. If a delta is given, only its records
+    /// are written.
     Incremental(Option<Delta>),
 }
 
@@ -62,12 +65,12 @@ impl Content {
 /// The buckets that were written before their turn.
 struct Early {
     waiting: Bits,
-    /// By bucket.
+    /// The range of each bucket in `bytes`.
     ranges: Vec<Range<usize>>,
     bytes: Vec<u8>,
 }
 
-/// A snapshot in the making.
+/// A snapshot in progress.
 pub(crate) struct Saving {
     content: Content,
     pub is_ordered: bool,
@@ -76,7 +79,7 @@ pub(crate) struct Saving {
     /// Invariant: every bucket below it is saved.
     next: usize,
     buckets: usize,
-    /// The buckets to be saved, once they are no longer those of the state.
+    /// The buckets to save, if the table has been cleared since the snapshot began.
     frozen: Option<Arc<Buckets>>,
     originals: Originals,
     early: Option<Box<Early>>,
@@ -87,11 +90,12 @@ pub(crate) struct Saving {
     chunks: VecDeque<Bytes>,
     /// Invariant: sum of the lengths of `chunks`.
     chunk_bytes: usize,
-    /// Of chunks that were taken.
+    /// The total length of the chunks that were taken.
     taken_bytes: u64,
-    /// The last of them, whose memory is reused. Allocating each in the fragmented heap of a large table took a tenth of a core.
+    /// The chunks that were taken last, whose memory is reused. Allocating each in the fragmented heap of a
+    /// large table took a tenth of a core.
     taken: VecDeque<Bytes>,
-    /// Invariant: of all chunks that were taken; once it is complete, of all.
+    /// Invariant: has hashed all chunks that were taken and, once the snapshot is complete, all chunks.
     hasher: blake3::Hasher,
 }
 
@@ -123,7 +127,8 @@ impl Saving {
         }
     }
 
-    /// The records of a bucket that have this mark, or all of them, are going to change.
+    /// Call this before records of bucket `at` change: those whose hash has this `mark`, or all if it is
+    /// `None`.
     pub fn before_change(&mut self, at: usize, buckets: &Buckets, storage: &mut Storage, mark: Option<u32>) {
         if !self.lacks(at) || canary::on(Canary::SaveAfterChange) {
             return;
@@ -145,7 +150,8 @@ impl Saving {
             self.write(&[at], buckets, storage, usize::MAX);
         }
     }
-    /// The records at these places, whose buckets it lacks, are probably going to change.
+    /// A batched, advance form of `before_change`, for records that will probably change and whose buckets
+    /// are not yet saved.
     pub fn before_changes(&mut self, mut places: Group<Place>, buckets: &mut Buckets, storage: &mut Storage) {
         if canary::on(Canary::SaveAfterChange) || self.is_ordered && matches!(self.content, Content::Whole) {
             return;
@@ -196,11 +202,13 @@ impl Saving {
         }
         written
     }
-    /// The marks of these buckets whose records have changed since the snapshot began.
+    /// For each of these buckets, the marks (key hashes) of the records that have changed since the snapshot
+    /// began.
     fn marks_of(&self, numbers: &[usize]) -> Group<Marks> {
         numbers.iter().map(|at| Marks::from_slice(self.originals.of(*at).0)).collect()
     }
-    /// A checkpoint has the bucket now, except for the records with these marks.
+    /// Clears the change flags of a bucket that an incremental snapshot has saved. The records with these
+    /// marks have changed since it began, and keep `CHANGED`.
     fn clear_flags(&self, at: usize, marks: &[u32], live: &mut Buckets) {
         if matches!(self.content, Content::Incremental(_)) {
             for record in live.get_mut(at) {
@@ -237,20 +245,22 @@ impl Saving {
     pub fn is_frozen(&self) -> bool {
         self.frozen.is_some()
     }
-    /// The state drops all its buckets: keeps them if they are what is being saved.
+    /// Call this when the table is cleared. The snapshot keeps the old buckets if it still needs them.
     pub fn freeze(&mut self, buckets: &Arc<Buckets>) {
         if self.waits() {
             self.frozen = Some(buckets.clone());
         }
     }
-    /// How much of the state was not taken yet, in logical bytes, which are more than are written.
+    /// The logical bytes of the state that have not yet been taken as chunks. This overestimates the bytes
+    /// that remain to be written.
     pub fn lacking(&self) -> u64 {
         match self.content {
             Content::Whole => self.memory.saturating_sub(self.taken_bytes),
             _ => (u128::from(self.memory) * (self.buckets - self.next) as u128 / self.buckets as u128) as u64,
         }
     }
-    /// Saves about `budget` bytes of what is left; true when all is saved. `live` are the state's buckets.
+    /// Saves about `budget` bytes. Returns true when the snapshot is complete. `live` are the table's current
+    /// buckets.
     pub fn step(&mut self, live: &mut Buckets, storage: &mut Storage, mut budget: usize) -> bool {
         let frozen = self.frozen.take();
         while self.next < self.buckets && 0 < budget {
@@ -292,7 +302,8 @@ impl Saving {
         self.next = numbers.first().copied().unwrap_or(self.buckets);
         numbers
     }
-    /// Stores or prefetches the values of these buckets, and leaves the buckets that can be written now. Returns the bytes that it has stored.
+    /// Stores or prefetches the values of these buckets, and truncates `numbers` to the buckets that can be
+    /// written now. Returns the bytes stored.
     fn prepare(
         &mut self,
         numbers: &mut Group<usize>,
@@ -339,7 +350,7 @@ impl Saving {
     pub fn ready_bytes(&self) -> usize {
         self.chunk_bytes
     }
-    /// Leaves what it still holds to be freed in steps.
+    /// Abandons the snapshot, and queues the records that it still holds to be freed in steps.
     pub fn abandon(self, drop_queue: &mut DropQueue) {
         self.frozen.into_iter().for_each(|buckets| drop_queue.bury_buckets(buckets));
         drop_queue.bury_originals(self.originals);

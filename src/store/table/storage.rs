@@ -1,7 +1,11 @@
-//! [`Storage`]: which of a table's long values are in memory, and which are in the segments. No reply and no digest depends on it.
+//! [`Storage`]: tracks which of a table's long values are in memory, and which are in the segment files on disk. No reply and no digest depends on that.
 //!
-//! The cache evicts by the CLOCK rule: a hand sweeps the slots, and takes the values that were not used since it last passed. An overfull
-//! cache spares no value, because entries wait for it, and reads can mark values as used faster than the hand returns.
+//! A *cold* value is on disk only, and the table holds a *stub* that refers to it by its digest. A
+//! *checkpoint* here is a snapshot with stubs.
+//!
+//! The cache evicts by the CLOCK rule: a hand sweeps the slots, and takes the values that were not used since
+//! it last passed. An overfull cache spares no value, because entries wait for it, and reads can mark values
+//! as used faster than the hand returns.
 
 use super::bucket::{Buckets, Handle};
 use super::footprint::Excess;
@@ -36,10 +40,10 @@ pub(crate) struct Storage {
     /// Invariant: the logical bytes of the long values in memory, and of those that stubs stand for.
     cached_bytes: u64,
     cold_bytes: u64,
-    /// Invariant: the number of both.
+    /// Invariant: the number of long values, cached or cold.
     long_count: u64,
     pub(super) excess: Excess,
-    /// What the shard's sum has of the memory of the cached values.
+    /// This table's current contribution to the shard's total of cached bytes.
     published_bytes: u64,
     /// The references that records have given up since `retire`.
     released: Vec<ValueDigest>,
@@ -49,7 +53,7 @@ pub(crate) struct Storage {
     loaded_bytes: Cell<u64>,
     /// Once the cached and the loaded bytes exceed this, the running command must make space.
     relief_at: u64,
-    /// A segment of the table, and a slot in it.
+    /// The CLOCK hand: a segment of the hash table, and a slot in it.
     hand: (usize, usize),
     scratch: Vec<u8>,
 }
@@ -66,11 +70,11 @@ impl Storage {
     pub fn long_bytes(&self) -> u64 {
         self.cached_bytes + self.cold_bytes
     }
-    /// At least the memory that they would take if all were cached.
+    /// An upper bound of the memory that the long values would take if all were cached.
     pub fn cacheable_bytes(&self) -> u64 {
         self.long_bytes().saturating_add_signed(self.excess.cached)
     }
-    /// About the memory that their stubs and their entries in the index take.
+    /// The approximate memory of the long values' stubs and of their entries in the value index.
     pub fn stub_bytes(&self) -> u64 {
         self.long_count * STUB_MEMORY_BYTES
     }
@@ -85,7 +89,7 @@ impl Storage {
         self.disk().0
     }
 
-    /// The table has gained (1) or lost (-1) this version of a record.
+    /// Counts a version of a record that the table has gained (`sign` is 1) or lost (-1).
     #[inline(always)]
     pub fn count(&mut self, record: &Record, sign: i64) {
         self.excess.count(record, sign);
@@ -95,13 +99,13 @@ impl Storage {
             self.long_count = self.long_count.wrapping_add_signed(sign);
         }
     }
-    /// The table has lost all its records. The caller releases them.
+    /// Resets the counts after the table has lost all its records. The caller must release those records.
     pub fn clear(&mut self) {
         (self.cached_bytes, self.cold_bytes, self.long_count, self.excess) = Default::default();
         self.take_loaded();
         self.publish();
     }
-    /// Adds this table's part to the shard's cache.
+    /// Updates this table's contribution to the shard's total of cached bytes.
     #[inline]
     pub fn publish(&mut self) {
         let bytes =
@@ -118,19 +122,21 @@ impl Storage {
         self.relief_at < self.cached_bytes + self.loaded_bytes.get()
     }
 
-    /// A stub is about to enter the table. Returns false if its value is not stored.
+    /// Takes a reference to the value of a stub that is about to enter the table. Returns false if the value
+    /// is not stored.
     pub fn acquire(&self, stub: &Record) -> bool {
         let (values, group) = self.disk();
         stub.digest().is_some_and(|digest| values.acquire(group, &digest))
     }
-    /// The record leaves the table, or its value is about to change.
+    /// Drops a record's reference to its stored value, because the record leaves the table or its value is
+    /// about to change.
     #[inline(always)]
     pub fn release(&mut self, record: &Record) {
         if record.has(STORED) && !record.is_vacant() {
             self.released.extend(record.digest());
         }
     }
-    /// Passes on the released references. Checkpoints before `slot` may need them.
+    /// Passes the released references to the value store. Checkpoints before `slot` may still need them.
     #[inline]
     pub fn retire(&mut self, slot: Slot) {
         if !self.released.is_empty() {
@@ -197,7 +203,8 @@ impl Storage {
     pub fn digest_of(&mut self, record: &Record) -> ValueDigest {
         record.digest().unwrap_or_else(|| ValueDigest::of(record.encoded(&mut self.scratch)))
     }
-    /// Gives a record of the table its digest, and returns the bytes that were hashed. With `distrusts`, memory may have been corrupted.
+    /// Gives a record of the table its digest, and returns the bytes that were hashed. With `distrusts`, an
+    /// existing digest is computed again, in case memory was corrupted.
     pub fn hash(&mut self, record: &mut Record, distrusts: bool) -> usize {
         if !record.is_long() || record.is_cold() || (record.has(HASHED) && !distrusts) {
             return 0;
@@ -211,9 +218,11 @@ impl Storage {
         }
         len
     }
-    /// Gives these long records, which are in memory, their digests. With `stores`, it also stores them, and each may come only once.
+    /// Gives these long records, which are in memory, their digests. With `stores`, it also stores their
+    /// values, and `handles` must have no duplicates.
     ///
-    /// It takes many together, because then their hashes share registers and their cache misses overlap.
+    /// Records are processed in groups, so that their hashes share SIMD registers and their cache misses
+    /// overlap.
     pub fn hash_all(&mut self, buckets: &mut Buckets, mut handles: &[Handle], stores: bool) {
         while !handles.is_empty() {
             let records = handles.iter().take(GROUP_LEN).map(|handle| buckets.record(*handle));
@@ -228,7 +237,8 @@ impl Storage {
         }
         self.scratch.shrink_to(2 * SCRATCH_BYTES_MAX);
     }
-    /// Returns the digests of the first records: at least of one, and of as many as fit the scratch space.
+    /// Returns the digests of a prefix of `records`: at least one record, and as many as fit the scratch
+    /// space.
     fn hash_some(&mut self, records: &[&Record], stores: bool) -> Group<ValueDigest> {
         prefetch::all(records.iter().map(|record| record.lines()));
         prefetch::contents(records.iter().copied());
@@ -308,7 +318,7 @@ impl Storage {
         (budget, false)
     }
 
-    /// Panics unless it describes these records.
+    /// Panics unless the counts match these records.
     pub fn check<'r>(&self, records: impl Iterator<Item = &'r Record>) {
         let mut expected = Storage::default();
         for record in records {

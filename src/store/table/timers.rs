@@ -1,4 +1,4 @@
-//! [`Timers`]: when models have work due, and the memory that they reserve for it. It is a function of the records, and is not stored.
+//! [`Timers`]: when models (the keys of `MODEL.*` commands) have work due, and the memory that they reserve. It is derived from the records, and is not stored.
 
 use super::record::{Kind, Record, View};
 use quorate_core::base::Stamp;
@@ -27,14 +27,14 @@ impl Timers {
     pub fn reserved(&self) -> Reservation {
         self.reserved
     }
-    /// The table has gained this record.
+    /// Adds the timer and reservation of a record that the table has gained.
     #[inline]
     pub fn add(&mut self, record: &Record) {
         if let Some(due) = timer(record) {
             self.count(record, due, 1);
         }
     }
-    /// The table has lost this record.
+    /// Removes the timer and reservation of a record that the table has lost.
     #[inline]
     pub fn remove(&mut self, record: &Record) {
         if let Some(due) = timer(record) {
@@ -55,12 +55,12 @@ impl Timers {
 #[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub(crate) struct Reservation {
     pub total: u64,
-    /// The part that they have yet to store.
+    /// The part of `total` that the models have not yet used.
     pub unused: u64,
 }
 
 impl Reservation {
-    /// Adds (1) or subtracts (-1) another.
+    /// Adds `other` if `sign` is 1, and subtracts it if `sign` is -1.
     pub fn count(&mut self, other: Reservation, sign: i64) {
         self.total = self.total.wrapping_add_signed(sign * other.total as i64);
         self.unused = self.unused.wrapping_add_signed(sign * other.unused as i64);

@@ -1,7 +1,8 @@
-//! [`Undo`]: the versions that records had at a savepoint, so that the table can return to it.
+//! [`Undo`]: a journal of the versions that records had at a savepoint, so that the table can roll back to it.
 //!
-//! A savepoint lasts at most for one entry. So no snapshot or digest begins meanwhile, and the stored values that
-//! records have given up are still there. The old records return through `Table::insert`, which restores everything that follows from them.
+//! A savepoint lasts at most for one log entry. So no snapshot or digest begins meanwhile, and the values on
+//! disk that records have released still exist. The old records return through `Table::insert`, which also
+//! restores all derived state.
 
 use super::bucket::Buckets;
 use super::fields::{Fields, spread};
@@ -13,13 +14,15 @@ use quorate_core::base::Stamp;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Until it has this many bytes, copying a string again costs less than finding out that it was copied.
+/// While the journal is smaller than this, copying a string again costs less than checking whether it was
+/// already copied.
 const REPEATED_BYTES_MAX: usize = 16 << 10;
-/// Beyond this many bytes it keeps a stub of a stored value, which then returns cold.
+/// Once the journal exceeds this size, it keeps only a stub (a reference) for a value that is on disk. After
+/// a rollback, that value is on disk only.
 const COPIED_BYTES_MAX: usize = 1 << 20;
-/// Beyond this many it also stores the long values that are only in memory.
+/// Once the journal exceeds this size, it also writes to disk the long values that are only in memory.
 const UNSTORED_BYTES_MAX: usize = 8 << 20;
-/// What it keeps allocated between savepoints.
+/// The capacity that the journal keeps between savepoints.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 const KEPT_ENTRIES_MAX: usize = 256;
 
@@ -27,17 +30,17 @@ const KEPT_ENTRIES_MAX: usize = 256;
 pub(crate) struct Undo {
     /// The number of open savepoints.
     depth: u32,
-    /// Oldest first. A key can have several, and the first after a savepoint counts.
+    /// Oldest first. A key can have several entries, and a rollback uses the first after its savepoint.
     entries: Vec<Entry>,
     /// The keys of the entries, and the values that are kept without an allocation of their own.
     bytes: Vec<u8>,
     /// The logical bytes of the entries' records.
     record_bytes: usize,
-    /// The positions of some entries since a savepoint last began or ended.
+    /// A hash index of some of the entries that were added since a savepoint last began or ended.
     index: HashTable<u32>,
     /// The buckets that `Table::clear` has dropped, each with the number of entries before it.
     flushes: Vec<(usize, Arc<Buckets>)>,
-    /// The chunks that have lost a reference, and whose holds may be undone.
+    /// The chunks that have lost a reference. A rollback may remove the holds that keep them for readers.
     released: Vec<u64>,
 }
 
@@ -55,7 +58,7 @@ enum Old {
     Record(Record),
 }
 
-/// A state of the table to which it can return.
+/// A state to which the table can roll back.
 #[must_use]
 pub(crate) struct Savepoint {
     entries: usize,
@@ -106,7 +109,7 @@ impl Undo {
         Old::Record(record)
     }
 
-    /// A record is about to be added.
+    /// Notes that a key had no record, before one is added.
     #[inline(never)]
     pub(super) fn note_absent(&mut self, place: Place, key: &[u8]) {
         if self.claim(place, key) {
@@ -115,7 +118,7 @@ impl Undo {
         }
     }
 
-    /// The record is about to change.
+    /// Saves a copy of a record that is about to change.
     #[inline(never)]
     pub(super) fn copy(&mut self, place: Place, record: &Record, storage: &mut Storage) {
         let view = record.cached_view();
@@ -141,7 +144,7 @@ impl Undo {
         self.entries.push(Entry { place, key, old });
     }
 
-    /// The record has left the table. Returns it if it is not needed.
+    /// Saves a record that has left the table. Returns the record if the journal does not need it.
     #[inline(never)]
     pub(super) fn keep(&mut self, place: Place, record: Record, storage: &mut Storage) -> Option<Record> {
         if !self.claim(place, record.key()) {
@@ -156,7 +159,7 @@ impl Undo {
         unneeded
     }
 
-    /// All records have left the table.
+    /// Saves all records, when the table is cleared.
     pub(super) fn keep_all(&mut self, buckets: Arc<Buckets>) {
         self.flushes.push((self.entries.len(), buckets));
         self.index.clear();
@@ -222,7 +225,8 @@ impl Table {
         }
         let (entries, bytes) =
             (self.undo.entries.split_off(to.entries), std::mem::take(&mut self.undo.bytes));
-        // All go before any returns, because two keys must never name the same pages.
+        // Remove all new records before restoring any old one, because two keys must never refer to the same
+        // pages.
         for entry in &entries {
             self.remove(entry.place, &bytes[entry.key.clone()]);
         }
@@ -244,12 +248,14 @@ impl Table {
             self.insert(place, record);
         }
         self.watches.undo(to.watches);
-        // An undone release must not give a hold to a chunk that only has a dead end.
+        // Keep an undone release only if the chunk is still unreferenced. A chunk that merely has unused
+        // bytes at its end must not get a hold.
         let released = [&self.undo.released[to.released..], &self.blobs.recent_mut().released[..]].concat();
         let remains = |(at, chunk): &(usize, u64)| *at < to.uncollected || self.blobs.is_retired(*chunk);
         self.blobs.recent_mut().released =
             released.into_iter().enumerate().filter(remains).map(|(_, chunk)| chunk).collect();
-        // Without chunks, no collection at the end of the entry would forget the undone ones.
+        // If the table has no chunks, no collection runs at the end of the entry, so the undone chunks must
+        // be forgotten here.
         if !self.blobs.is_active() {
             self.blobs.take_recent();
         }
@@ -262,7 +268,7 @@ impl Table {
     pub fn undo_entry(&mut self, to: Savepoint) {
         self.undo.depth = 1;
         self.undo_changes(to);
-        // The redone entry frees as many pages and chunks as on the other replicas.
+        // When the entry is applied again, it must free as many pages and chunks as on the other replicas.
         self.pages.take_created();
         self.blobs.take_recent();
     }
@@ -284,7 +290,8 @@ impl Table {
         }
     }
 
-    /// Until `resume_undo` gets the result, no change is undone. Nothing else may depend on the records that change meanwhile.
+    /// Stops journaling until the result is passed to `resume_undo`. Changes in between are never undone, so
+    /// nothing else may depend on the records that they change.
     pub fn pause_undo(&mut self) -> u32 {
         std::mem::take(&mut self.undo.depth)
     }
@@ -303,7 +310,7 @@ impl Table {
         savepoint.entries < self.undo.entries.len() || savepoint.flushes < self.undo.flushes.len()
     }
 
-    /// Whether it has a chunk that was created or extended since the savepoint.
+    /// Whether the table has a chunk that was created or extended since the savepoint.
     pub fn has_new_chunks(&self, savepoint: &Savepoint) -> bool {
         self.undo.entries[savepoint.entries..].iter().any(|entry| {
             let key = &self.undo.bytes[entry.key.clone()];

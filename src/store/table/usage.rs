@@ -1,9 +1,11 @@
 //! [`Usage`]: the logical size of the keys with certain prefixes. The table reports every change here.
 //!
-//! Each sum is a function of the records. So replicas may track different prefixes, and still decide alike.
+//! Each sum is derived from the records alone. So replicas may track different prefixes, and still make the
+//! same decisions.
 //!
-//! A new prefix costs a read of all records. Most users' prefixes are alike, such as `tenant1:` and `tenant2:`, so that read also finds all
-//! other prefixes of their [`Family`]. The number of reads then does not depend on the number of users.
+//! A new prefix costs a read of all records. Most users' prefixes are alike, such as `tenant1:` and
+//! `tenant2:`, so that read also finds all other prefixes of their [`Family`]. The number of reads then does
+//! not depend on the number of users.
 
 use super::hidden::is_hidden;
 use super::record::{Record, View};
@@ -13,14 +15,15 @@ use quorate_resp::blob::Reference;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// At this many prefixes, families stop growing. The next read forgets all prefixes, which drops those that nobody has any more.
+/// At this many prefixes, families stop growing. The next read of all records forgets all prefixes, which
+/// drops those that no user has any more.
 const PREFIXES_MAX: usize = if cfg!(test) { 1 << 10 } else { 256 << 10 };
 /// Each new key is compared with every family.
 const SHAPES_MAX: usize = 64;
 /// A longer prefix belongs to no family, so that clients' keys cannot make `sums` large.
 const MEMBER_BYTES_MAX: usize = 128;
 
-/// What some keys store, and what their models reserve.
+/// The logical bytes of some keys, and the memory that the models among them reserve.
 type Sum = (u64, Reservation);
 
 fn add(sum: &mut Sum, (bytes, reserved): Sum, sign: i64) {
@@ -31,7 +34,7 @@ fn add(sum: &mut Sum, (bytes, reserved): Sum, sign: i64) {
 /// Where a prefix ends in a key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Shape {
-    /// After a separator, which has occurred so often before.
+    /// The prefix ends with this separator byte, and contains it this many times before that.
     Separator(u8, usize),
     Length(usize),
 }
@@ -47,7 +50,8 @@ impl Shape {
     }
 }
 
-/// The prefixes of one shape that begin with `stem`, which is what those that users have asked for have in common.
+/// The prefixes of one shape that begin with `stem`. The stem is the common beginning of the prefixes of this
+/// shape that were requested.
 #[derive(Debug)]
 struct Family {
     shape: Shape,
@@ -59,7 +63,7 @@ impl Family {
         self.stem.truncate(common_len(&self.stem, prefix));
     }
 
-    /// The member that the key begins with.
+    /// Returns the family's prefix that the key begins with.
     fn member_of<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
         let key = Some(&key[..key.len().min(MEMBER_BYTES_MAX)]).filter(|key| key.starts_with(&self.stem))?;
         match self.shape {
@@ -77,7 +81,7 @@ fn common_len(a: &[u8], b: &[u8]) -> usize {
 pub(crate) struct Usage {
     /// Whether anything is tracked.
     is_active: bool,
-    /// Invariant: unless `sums` is full, it has every member of these that some key begins with.
+    /// Invariant: unless `sums` is full, it has every prefix of these families that some key begins with.
     families: Vec<Family>,
     /// The shapes whose families have too many members.
     crowded: SortedSet<Shape>,
@@ -85,7 +89,7 @@ pub(crate) struct Usage {
     /// The sum of each prefix, and the last `selection` that included it.
     sums: BTreeMap<Vec<u8>, (Sum, u64)>,
     selection: u64,
-    /// The sum of that selection's prefixes, so that the steps of a script or transaction need not add them up.
+    /// The sum over the selected prefixes, so that the steps of a script or transaction need not add them up.
     selected: Sum,
     /// The prefixes whose sum may be above zero, so that a repeated `FLUSHALL` need not visit the others.
     used: SortedSet<Vec<u8>>,
@@ -140,7 +144,7 @@ impl Usage {
         self.families.extend(new.families);
         self.sums.extend(new.sums);
         self.used.extend(new.used);
-        // They must stay known if that has filled the map.
+        // The requested prefixes must stay known even if the new families have filled the map.
         prefixes.iter().for_each(|prefix| _ = self.sums.entry(prefix.clone()).or_default());
         self.is_active = true;
     }
@@ -171,7 +175,7 @@ impl Usage {
         self.selected
     }
 
-    /// The table has gained this record, and had none with its key.
+    /// Counts a record whose key is new to the table.
     #[inline]
     pub fn count_new(&mut self, record: &Record) {
         if self.is_active {
@@ -189,7 +193,7 @@ impl Usage {
         }
     }
 
-    /// The table has gained (1) or lost (-1) this version of a record.
+    /// Counts a version of a record that the table has gained (`sign` is 1) or lost (-1).
     #[inline]
     pub fn count(&mut self, record: &Record, sign: i64) {
         if self.is_active {
@@ -197,7 +201,9 @@ impl Usage {
         }
     }
 
-    /// The nearest prefix below a key shows how long the key's remaining prefixes can be. So prefixes of other keys cost almost nothing.
+    /// Updates the sums of all tracked prefixes of the record's key. The nearest tracked prefix that sorts
+    /// below the key bounds the length of the key's remaining prefixes, so the prefixes of other keys cost
+    /// almost nothing.
     #[inline(never)]
     fn count_tracked(&mut self, record: &Record, sign: i64) {
         if let Some(lasting) = &mut self.lasting {
@@ -226,7 +232,7 @@ impl Usage {
         }
     }
 
-    /// The table has lost all records.
+    /// Resets the sums after the table has lost all records.
     pub fn clear(&mut self) {
         for prefix in std::mem::take(&mut self.used) {
             self.sums.entry(prefix).and_modify(|(sum, _)| *sum = Sum::default());
@@ -234,7 +240,7 @@ impl Usage {
         (self.selected, self.lasting) = (Sum::default(), self.lasting.and(Some(0)));
     }
 
-    /// Panics unless it describes these records.
+    /// Panics unless the sums match these records.
     pub fn check<'r>(&self, records: impl Iterator<Item = &'r Record>) {
         let records = Vec::from_iter(records.filter(|record| !is_hidden(record.key())));
         assert!(self.lasting.is_none_or(|sum| sum == records.iter().copied().map(lasting_size).sum::<u64>()));

@@ -1,12 +1,17 @@
-//! Which connection watches which keys. This is replicated state: it is in digests and snapshots, so every replica decides an `EXEC` alike.
+//! Tracks which connection watches which keys. This is replicated state: it is in digests and snapshots, so
+//! every replica decides an `EXEC` alike.
 //!
-//! A change to a key removes the watches on it, and `EXEC` runs only if its watch is still here. Removing a watch for any other reason is
-//! therefore safe: the client gets nil and tries again. `UNWATCH`, `DISCARD` and a closed connection need no log entry. Their watch stays
-//! until a key changes, the connection's index is used for another watch, or a limit below removes it.
+//! A change to a key removes the watches on it, and `EXEC` runs only if its watch is still here. Removing a
+//! watch for any other reason is therefore safe: the client gets nil and tries again. `UNWATCH`, `DISCARD`
+//! and a closed connection need no log entry. Their watch stays until a key changes, the connection's index
+//! is used for another watch, or a limit below removes it.
+//!
+//! A *ticket* identifies a watch by its connection and a token. A key is identified by its *place*: its
+//! bucket and its *mark*, the low 32 bits of its hash.
 //!
 //! ```text
-//! watch   node u8 · lane u8 · connection u32 · boot u64 · token u64 · since u64 · deadline u64 · keys u32    (strictly rising)
-//! key     bucket u32 · mark u32                                                                            (strictly rising)
+//! watch   node u8 · front end u8 · connection u32 · incarnation u64 · token u64 · since u64 · deadline u64 · keys u32    (strictly ascending)
+//! key     bucket u32 · mark u32                                                                                        (strictly ascending)
 //! ```
 
 use super::Place;
@@ -27,10 +32,11 @@ const KEY_BYTES: usize = 8;
 /// Longest encoding. Every watch has a key.
 pub(crate) const ENCODED_BYTES_MAX: usize = TOTAL_KEYS_MAX * (WATCH_BYTES + KEY_BYTES);
 
-/// An extra key of each watch on a key that exists. As in Redis, `FLUSHALL` does not disturb a watch on keys that do not.
+/// A pseudo-key that is added to each watch on an existing key, and that `FLUSHALL` changes. As in Redis,
+/// `FLUSHALL` does not break a watch on keys that do not exist.
 const ANY_EXISTING: Place = Place { bucket: u32::MAX, mark: 0 };
 
-/// A connection: node, lane, and its index in that front.
+/// Identifies a connection by its node, its front end, and its index in that front end.
 type Owner = (u8, u8, u32);
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -52,7 +58,7 @@ pub(crate) struct Watches {
     by_key: SortedSet<(Place, Owner)>,
     /// Invariant: one element for each watch.
     by_age: SortedSet<(Stamp, Owner)>,
-    /// While the table has a savepoint: what each changed watch was before, oldest first.
+    /// While the table has a savepoint: the previous state of each changed watch, oldest first.
     earlier: Option<Vec<(Owner, Option<Watch>)>>,
 }
 
@@ -109,7 +115,7 @@ impl Watches {
         Ok(())
     }
 
-    /// Ends the connection's watch, and returns whether it held.
+    /// Ends the connection's watch, and returns whether it was still valid.
     pub fn redeem(&mut self, origin: Origin, ticket: Ticket, now: Stamp) -> bool {
         let holds = self.holds(origin, ticket, now);
         self.remove(owner(origin, ticket));
@@ -122,7 +128,7 @@ impl Watches {
         })
     }
 
-    /// The key at `place` was written or deleted.
+    /// Removes the watches on the key at `place`, which was written or deleted.
     #[inline(always)]
     pub fn changed(&mut self, place: Place) {
         if !self.is_empty() {
@@ -137,7 +143,7 @@ impl Watches {
             self.remove(owner);
         }
     }
-    /// All keys were deleted.
+    /// Removes the watches on existing keys, after all keys were deleted.
     pub fn flushed(&mut self) {
         self.changed(ANY_EXISTING);
     }

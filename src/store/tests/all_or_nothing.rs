@@ -9,9 +9,9 @@ use quorate_core::base::{Prng, SharedCounter, Stamp, level};
 use quorate_resp::blob::{Part, Reference};
 use quorate_resp::{Op, batch};
 
-/// A limit refuses this at no cost.
+/// A command that a limit refuses without doing any work.
 const STOP: &str = "SETRANGE stop 300000000 x";
-/// Runs commands that each follow their number of words, and ignores their errors.
+/// A script that runs the commands in `ARGV`, each preceded by its number of words, and ignores their errors.
 const INTERPRETER: &str = "local at = 1 while ARGV[at] do local n = tonumber(ARGV[at]) \
     redis.pcall(unpack(ARGV, at + 1, at + n)) at = at + n + 1 end return at";
 /// In the notation of `COMMANDS`.
@@ -58,7 +58,7 @@ fn filling(prng: &mut Prng) -> Vec<u8> {
 /// What clients can see, apart from the values, which the digest covers.
 fn visible(store: &mut Store, is_cold: bool) -> String {
     while keyspace(store).index_step() {}
-    // An index charges a cold document by a bound.
+    // A search index is charged only an upper bound for a document on disk.
     let memory = if is_cold { keyspace(store).bytes_with_stubs() } else { Some(store.memory()) };
     let mut seen = format!("{:?}", (store.len(), memory, store.expiring(), store.next_deadline()));
     let queries =
@@ -69,7 +69,8 @@ fn visible(store: &mut Store, is_cold: bool) -> String {
     seen + &ask(store, "FT._LIST")
 }
 
-/// `tried` gets each transaction or script with the stop after each of its steps, and `spared` gets the stop alone.
+/// Compares two stores. `tried` runs each transaction or script with `STOP` inserted after each of its steps,
+/// and `spared` runs `STOP` alone.
 fn stop_at_every_step(seed: u64, cache_bytes: u64) {
     let prng = &mut Prng::from_seed(seed);
     let (mut tried, mut spared, mut follower) =
@@ -105,7 +106,7 @@ fn stop_at_every_step(seed: u64, cache_bytes: u64) {
         let setup = if round % 20 == 0 { filling(prng) } else { transaction(&random_steps(prng, 6)) };
         let setup = [setup, script(&[""; 0]), watch(1, round + 1, 0, "s1 h1 list hash zset")].concat();
         assert!(run([setup.clone(), setup], prng.below(300), [&mut tried, &mut spared]).1, "seed {seed}");
-        // What has expired by now goes in an entry of its own.
+        // A separate entry purges what has expired by now.
         run([Vec::new(), Vec::new()], 0, [&mut tried, &mut spared]);
         let before = visible(&mut tried.store);
         for count in 0..=steps.len() {
@@ -131,7 +132,7 @@ fn random_transactions_and_scripts_that_are_stopped_at_any_step_leave_nothing() 
 }
 
 #[test]
-fn they_leave_nothing_of_cold_values_either() {
+fn stopped_transactions_and_scripts_on_cold_values_leave_nothing() {
     (3..6).for_each(|seed| stop_at_every_step(seed, 0));
 }
 
@@ -165,7 +166,8 @@ fn errors_that_redis_has_too_stop_nothing() {
     assert_eq!(store.len(), 3);
 }
 
-/// Each runs `SET done 1` and then passes a limit. Returns how many of them have left that key.
+/// Runs commands that each execute `SET done 1` and then exceed a limit. Returns how many of them have left
+/// that key.
 fn halves_left(level: u64) -> usize {
     let budget = "EVAL \"redis.call('SET', 'done', 1) pcall(string.rep, 'x', 2^30) while true do end\" 0";
     let reads = [&["SET done 1"][..], &["GET long"; 600]].concat();

@@ -12,7 +12,7 @@ use quorate_resp::Op;
 use quorate_resp::batch::encode;
 use quorate_resp::blob::{CHUNK_BYTES, GRACE_MS, HOLD_MS, Part, Reference, Window};
 
-/// What remains of large values in an empty store: the counter.
+/// The size of the chunk counter, which is all that remains of large values in an emptied store.
 const COUNTER_BYTES: u64 = 140;
 
 fn raw(store: &mut Store, memory_mib_max: u32, body: Vec<u8>) -> Vec<u8> {

@@ -1,4 +1,5 @@
-//! Collections against plain Rust collections, and the life of their pages. `tests/store/collections.rs` compares replies with Redis.
+//! Tests collections against plain Rust collections, and the lifecycle of their pages.
+//! `tests/store/collections.rs` compares replies with Redis.
 
 use super::fences::{default_class, definition};
 use super::support::{OPTIONS, apply_batch, ask, call, entry_after, store_at, tick};

@@ -1,4 +1,5 @@
-//! Purges: what they erase from a state, and what they wait for.
+//! Tests purges, the log entries that erase the remains of deleted data: what they erase, and what they wait
+//! for.
 
 use super::support::{ORIGIN, ask, entry_after, keyspace, load, store_at, tick};
 use super::transactions::snapshot;
@@ -19,7 +20,8 @@ fn purge(store: &mut Store) {
     );
 }
 
-/// Calls `between` after each purge that was not the last, with what that waits for.
+/// Purges until nothing remains. After each purge but the last, calls `between` with what the compaction
+/// waits for.
 fn compact(store: &mut Store, mut between: impl FnMut(&mut Store, &str)) {
     purge(store);
     let mut remains = keyspace(store).remains(true);

@@ -1,4 +1,4 @@
-//! Every command's replies, against conversations in text (`src/store/transcripts`).
+//! Checks the replies of every command against the text transcripts in `src/store/transcripts`.
 
 use super::support::{OPTIONS, call, tick};
 use crate::Store;
@@ -6,7 +6,7 @@ use crate::transcript::{Line, parse};
 use quorate_core::base::Stamp;
 use quorate_resp::batch::FLAG_RESP3;
 
-/// The conversations' beginning: some day in 2026.
+/// The time at which the transcripts start: a day in 2026.
 const BEGINNING: u64 = 1_795_000_000_000;
 
 fn check(text: &str) {

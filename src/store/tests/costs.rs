@@ -1,4 +1,5 @@
-//! The work of an entry, and what a full store runs. Every entry also runs on a replica that owes no reply.
+//! Tests the work limit of an entry, and which commands a full store runs. Every entry also runs on a replica
+//! that produces no replies.
 
 use super::support::{OPTIONS, entry_after, keyspace, store_at};
 use super::transactions::{batch_of, exec, replies_to, restore, snapshot};
@@ -34,7 +35,7 @@ impl Pair {
         let [store, silent] = [(); 2].map(|()| store_at(level));
         Pair { store, silent, memory_mib_max: 0, scope: Vec::new() }
     }
-    /// One with a memory limit of 1 MiB, and one with such a quota.
+    /// Returns one pair with a memory limit of 1 MiB, and one with a user quota of that size.
     fn limited() -> [Pair; 2] {
         let (mut scope, rules) = (Vec::new(), encode_list(&["u", "~*", "+@all", "memory=1048576"]));
         batch::write(&mut scope, Op::Scope, 0, [&rules[..]].into_iter());
@@ -202,7 +203,7 @@ fn repeated_keys_and_many_small_ones_give_the_plain_result() {
     }
 }
 
-/// The product of the two sizes would take minutes.
+/// Work proportional to the product of the two sizes would take minutes.
 #[test]
 fn one_command_takes_the_sum_of_its_sizes_and_not_their_product() {
     let (mut pair, long) = (Pair::at(level::GROUPS), "p".repeat(1 << 19));

@@ -1,4 +1,4 @@
-//! A class as a cache.
+//! Tests the eviction of keys in a class that is used as a cache.
 
 use super::blobs::upload_for;
 use super::support::{OPTIONS, apply_batch, ask, command, entry_after, load_into, tick};

@@ -1,4 +1,4 @@
-//! The catalog and the fences as replicated state.
+//! Tests the catalog and the fences (the key prefixes that a group refuses) as replicated state.
 
 use super::support::{OPTIONS, call, command, entry_after, store_at};
 use super::transactions::{apply, batch_of, exec, restore, runs, snapshot, transferred, watch};

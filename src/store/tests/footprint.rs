@@ -1,4 +1,4 @@
-//! What `store.ram_bytes` counts, against what the allocator hands out.
+//! Compares the memory that `store.ram_bytes` counts with what the allocator hands out.
 
 use super::support::{OPTIONS, ask, keyspace};
 use crate::Store;
@@ -71,7 +71,7 @@ fn run(store: &mut Store, rounds: usize, commands: &str) {
     }
 }
 
-/// What is counted of the growth of a store, in percent of the real growth.
+/// The counted growth of a store, in percent of its real growth.
 fn counted_percent(store: &mut Store, grow: impl FnOnce(&mut Store)) -> i64 {
     let before = keyspace(store).memory_needs().0;
     let blocks = allocation_counter::measure(|| {

@@ -1,4 +1,4 @@
-//! The bound on memory, as an entry says it.
+//! Tests the memory limit that each log entry carries.
 
 use super::support::{OPTIONS, apply_batch, command, entry_after};
 use super::transactions::batch_of;
@@ -9,7 +9,7 @@ use quorate_resp::batch::Reader;
 
 const BOUND: u64 = 1 << 20;
 
-/// The reply to one command under the bound, which it checks.
+/// Runs one command under the memory limit, checks that the limit holds, and returns the reply.
 fn call(store: &mut Store, line: &str) -> String {
     let body = batch_of(&[line]);
     let growth = Reader::new(&body).map(|command| command.growth()).sum::<u64>();
@@ -21,7 +21,7 @@ fn call(store: &mut Store, line: &str) -> String {
 }
 
 #[test]
-fn what_could_pass_the_bound_is_refused_and_all_else_goes_on() {
+fn only_commands_that_could_exceed_the_memory_limit_are_refused() {
     let mut store = Store::new(OPTIONS);
     let value = "v".repeat(100_000);
     let written =
@@ -37,7 +37,8 @@ fn what_could_pass_the_bound_is_refused_and_all_else_goes_on() {
     assert_eq!(call(&mut store, "PEXPIRE key0 1000"), ":1\r\n");
     assert_eq!(call(&mut store, "DEL key0"), ":1\r\n");
     assert_eq!(call(&mut store, &format!("SET key10 {value}")), "+OK\r\n");
-    // An entry without a bound, then one with it again: what makes nothing grow is carried out however full it is.
+    // An entry without a limit overfills the store. When the limit returns, commands that add nothing must
+    // still run.
     let mut body = Vec::new();
     command(&mut body, 0, &argv(&format!("SET more {value}")));
     store.apply(&entry_after(&store, Stamp(1), body), None);
@@ -46,7 +47,7 @@ fn what_could_pass_the_bound_is_refused_and_all_else_goes_on() {
     assert_eq!(call(&mut store, "DEL more"), ":1\r\n");
 }
 
-/// Growth is never counted too low, whatever a command meets.
+/// A command's growth is never underestimated, whatever state it runs on.
 #[test]
 fn no_command_passes_the_bound() {
     let (mut store, mut prng, mut refused) = (Store::new(OPTIONS), Prng::from_seed(5), 0);

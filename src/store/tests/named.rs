@@ -1,4 +1,5 @@
-//! `ONCE` as the log carries it.
+//! Tests *named* commands: those that `ONCE` wraps with a client id and a sequence number, so that they run
+//! at most once.
 
 use super::support::{OPTIONS, apply_batch, call, entry_after, store_at, tick};
 use super::transactions::{batch_of, restore, snapshot, transferred, watch};
@@ -244,7 +245,8 @@ fn below_level_6_an_owner_is_only_a_large_quota() {
     assert_eq!(digest(of_user("ann", CLIENT, 1)), digest(name(CLIENT, 1)));
 }
 
-/// The fixture has a named command with an owner, and a snapshot with its record and a horizon. Never regenerate it.
+/// The fixture has a named command with an owner, and a snapshot with its record and a horizon (the time
+/// below which unknown clients are refused). Never regenerate it.
 #[test]
 fn stored_owners_keep_their_records_and_horizons() {
     let mut lines = include_str!("owners.hex").lines().map(|line| from_hex(line).unwrap());

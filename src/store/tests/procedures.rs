@@ -1,4 +1,5 @@
-//! Procedures against one store per group, with interruptions, concurrent changes and clients that write meanwhile.
+//! Tests the procedures that change the catalog, against one store per group, with interruptions, concurrent
+//! changes and clients that write meanwhile.
 
 use super::fences::{default_class, definition, operator};
 use super::named::{name, wrap};

@@ -1,4 +1,5 @@
-//! What must hold whatever is asked: equal logs make equal states, through snapshots and without; damage is refused.
+//! Property tests: equal logs produce equal states, with or without snapshots in between, and damaged input
+//! is refused.
 
 use super::support::{OPTIONS, ORIGIN, call, command, entry_after, load, tick};
 use crate::snapshot::inspect;
@@ -10,7 +11,7 @@ use quorate_core::wire::hop::SnapshotId;
 use quorate_core::wire::{Entry, EntryKind};
 use std::collections::BTreeSet;
 
-/// A random command on few keys, so that commands meet.
+/// A random command on few keys, so that commands interact.
 fn random_command(prng: &mut Prng) -> String {
     let key = format!("k{}", prng.below(60));
     let (a, b) = (prng.below(300), prng.below(30));
@@ -40,7 +41,7 @@ fn random_command(prng: &mut Prng) -> String {
     }
 }
 
-/// A log of batches, with the stamps rising.
+/// A log of batches with increasing timestamps.
 fn random_log(seed: u64, entries: usize) -> Vec<Entry> {
     let mut prng = Prng::from_seed(seed);
     let mut stamp = 1_000_000;
@@ -100,7 +101,7 @@ fn equal_logs_make_equal_states_whatever_snapshots_came_between() {
         let mut prng = Prng::from_seed(seed ^ 0xABCD);
         let (mut straight, mut winding) = (Store::new(OPTIONS), Store::new(OPTIONS));
         for entry in random_log(seed, 400) {
-            // One replica owes replies, the other does not.
+            // One replica produces replies, and the other does not.
             let mut replies = Replies::default();
             let admitted = straight.apply(&entry, Some(&mut replies));
             assert_eq!(winding.apply(&entry, None), admitted);
@@ -134,7 +135,7 @@ fn a_snapshot_taken_while_writes_go_on_is_the_state_at_its_slot() {
             twin.apply(entry, None);
         }
         let id = store.begin_snapshot();
-        // Where both need a bucket it is written once.
+        // Also run a digest, so that both need the same buckets.
         if seed % 2 == 0 {
             store.begin_digest();
         }
@@ -355,7 +356,7 @@ fn expired_keys_are_purged_by_the_log_and_bounded_at_a_time() {
 
 #[test]
 fn a_random_key_is_any_key_alike_few_or_many() {
-    // Few keys in many buckets, as many as buckets, and several in each; every eighth cannot be seen.
+    // Tests fewer keys than buckets, about as many, and several per bucket. Every eighth key is invisible.
     for keys in [8, 64, 800] {
         let mut store = Store::new(OPTIONS);
         for i in 0..keys {
@@ -371,7 +372,7 @@ fn a_random_key_is_any_key_alike_few_or_many() {
         assert_eq!(counts.len(), visible, "each comes, and none that is expired");
         let (mean, most, least) =
             (rounds / visible, *counts.values().max().unwrap(), *counts.values().min().unwrap());
-        // The chance is of a fixed seed; five deviations of a fair draw lie within these.
+        // The seed is fixed. These bounds allow five standard deviations of a fair draw.
         assert!(
             most < mean * 17 / 10 && mean * 4 / 10 < least,
             "{keys} keys: {least} to {most}, on average {mean}"
@@ -379,7 +380,7 @@ fn a_random_key_is_any_key_alike_few_or_many() {
     }
 }
 
-/// Follows a cursor to its end; what was returned.
+/// Follows a scan cursor to its end, and returns everything that the scan returned.
 fn scan_all(
     store: &mut Store,
     call_of: impl Fn(&str) -> String,

@@ -1,4 +1,5 @@
-//! Snapshots in ranges: what differs is all that travels, and nothing but what was certified becomes the state.
+//! Tests the transfer of snapshots bucket by bucket: only differing buckets are sent, and only certified data
+//! becomes the state.
 
 use super::support::{call, tick};
 use crate::keyspace::transfer::{ChunkOutcome, Gathering, Next, ResponseState};
@@ -9,7 +10,7 @@ use quorate_core::base::{Body, Digest, GROUP_ONE, Stamp};
 use quorate_core::machine::transfer::TOO_LONG;
 use quorate_core::wire::hop::SnapshotId;
 
-/// As many buckets as records, about.
+/// About as many buckets as records.
 const OPTIONS: Options = Options { group: GROUP_ONE, key: HashKey([7; 16]), bucket_bits: 12 };
 const RECORDS: usize = 4000;
 
@@ -37,7 +38,8 @@ fn bucket<'a>(index: &Index, file: &'a [u8], number: u32) -> &'a [u8] {
     &file[at as usize..(at + length) as usize]
 }
 
-/// A store and a copy of it from before one record in a hundred changed: files, indexes, the newer state's digest.
+/// The snapshot files and indexes of a store before and after one record in a hundred changed, and the digest
+/// of the newer state.
 struct Pair {
     old: (Vec<u8>, Index),
     new: (Vec<u8>, Index),
@@ -57,7 +59,7 @@ fn pair() -> Pair {
 }
 
 #[test]
-fn an_outline_has_the_digest_of_its_state_and_one_encoding() {
+fn a_manifest_has_the_digest_of_its_state_and_one_encoding() {
     let Pair { new: (_, index), id, digest, .. } = pair();
     let manifest = index.manifest();
     assert_eq!((manifest.id(), manifest.digest()), (id, digest));
@@ -120,9 +122,9 @@ fn poisoned_state_transfer_fits_no_bucket() {
     }
 }
 
-/// It is held in memory until it is whole: the source must not say how long it is.
+/// A bucket is held in memory until it is complete, so the sender must not be able to choose its length.
 #[test]
-fn a_range_that_says_to_be_longer_than_the_certified_one_is_not_waited_for() {
+fn a_range_that_claims_more_than_its_certified_length_is_not_waited_for() {
     let Pair { new: (new, index), id, digest, .. } = pair();
     let manifest = Bytes::from(index.manifest().encode());
     let first = index.manifest().numbers().next().expect("there are some");

@@ -1,4 +1,4 @@
-//! Replies that are long.
+//! Tests the limits on the length of replies.
 
 use super::support::{OPTIONS, call, command, entry_after, store_at};
 use super::transactions::{apply, batch_of};
@@ -10,7 +10,7 @@ use quorate_core::limits::{BATCH_REPLIES_MAX, REPLY_BYTES_MAX};
 
 const VALUE_BYTES: usize = 1 << 20;
 
-/// A store with a long string `long`, and a hash `wide` whose whole would be too long a reply.
+/// A store with a long string `long`, and a hash `wide` that is too large for one reply.
 fn store() -> Store {
     filled(Store::new(OPTIONS))
 }
@@ -28,7 +28,7 @@ fn filled(mut store: Store) -> Store {
     store
 }
 
-/// The replies to a batch, by the beginning of each.
+/// The first bytes of each reply to a batch.
 fn beginnings(replies: &Replies) -> Vec<String> {
     let mut start = 0;
     let ends = replies.ends.iter().map(|end| {
@@ -53,7 +53,7 @@ fn a_reply_that_is_too_long_for_itself_is_an_error_and_the_others_of_its_batch_a
     assert_eq!((&found[2], &found[3]), (&found[0], &":32\r\n".to_string()));
 }
 
-/// What took effect is never told as if it had not, whatever becomes of its reply.
+/// A write that took effect is never reported as if it had not, even if its reply is dropped.
 #[test]
 fn beyond_the_bound_of_a_batch_reads_are_to_be_asked_again_and_writes_say_that_they_took_effect() {
     let mut store = store();
@@ -75,7 +75,7 @@ fn beyond_the_bound_of_a_batch_reads_are_to_be_asked_again_and_writes_say_that_t
     assert_eq!(found[fitting..], expected);
 }
 
-/// What is no longer there makes no reply look long.
+/// Deleted values no longer inflate the bound on the length of replies.
 #[test]
 fn the_extent_and_the_bounds_of_keys_fall_when_what_was_large_goes() {
     let mut store = Store::new(OPTIONS);
@@ -122,7 +122,7 @@ fn the_extent_covers_what_is_stored_and_is_forgotten_with_it() {
     assert_eq!(store.extent(), Default::default());
 }
 
-/// Replies that are taken back were made all the same.
+/// Discarded replies count too, because building them took work.
 #[test]
 fn a_batch_cannot_have_long_replies_made_and_thrown_away_without_end() {
     let (mut store, mut body, mut replies) = (store(), Vec::new(), Replies::default());
@@ -138,7 +138,7 @@ fn a_batch_cannot_have_long_replies_made_and_thrown_away_without_end() {
 }
 
 #[test]
-fn what_is_looked_at_in_vain_counts_too() {
+fn elements_that_are_examined_but_not_returned_count_too() {
     let (mut store, mut body, mut replies) = (Store::new(OPTIONS), Vec::new(), Replies::default());
     (0..10_000).for_each(|key| {
         command(&mut body, 0, &argv(&format!("SET {key} v")));

@@ -1,4 +1,5 @@
-//! What the comparison with redis-server cannot show of streams: the log's time, long entries, snapshots, `ONCE`, and events.
+//! Tests the aspects of streams that a comparison with redis-server cannot cover: the log's time, long
+//! entries, snapshots, `ONCE`, and events.
 
 use super::support::{OPTIONS, call, keyspace, tick};
 use super::transactions::{restore, snapshot, transferred};

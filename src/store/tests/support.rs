@@ -1,4 +1,4 @@
-//! A store that is talked to in words.
+//! Test helpers that send commands to a store as text.
 
 use crate::transcript::{argv, render};
 use crate::{HashKey, Keyspace, Options, Replies, Store};
@@ -12,7 +12,7 @@ use std::borrow::BorrowMut;
 pub const OPTIONS: Options = Options { group: GROUP_ONE, key: HashKey([7; 16]), bucket_bits: 8 };
 pub const ORIGIN: Origin = Origin { node: NodeId(1), lane: 0, boot: 1 };
 
-/// An entry with these commands, of the one origin, that follows `store`'s last.
+/// The entry from `ORIGIN` with these commands that follows the last entry of `store`.
 pub fn entry_after(store: &Store, stamp: Stamp, body: Vec<u8>) -> Entry {
     let sequence = store.last_sequence(ORIGIN) + 1;
     Entry {
@@ -28,7 +28,7 @@ pub fn entry_after(store: &Store, stamp: Stamp, body: Vec<u8>) -> Entry {
     }
 }
 
-/// Appends a command in words.
+/// Encodes a command from its arguments, and appends it to `body`.
 pub fn command(body: &mut Vec<u8>, flags: u8, argv: &[Vec<u8>]) -> Op {
     let name = String::from_utf8(argv[0].to_ascii_uppercase()).unwrap();
     let op = *Op::ALL.iter().find(|op| op.name() == name).unwrap_or_else(|| panic!("{name}"));
@@ -36,7 +36,7 @@ pub fn command(body: &mut Vec<u8>, flags: u8, argv: &[Vec<u8>]) -> Op {
     op
 }
 
-/// Sends one command through the log, or as a read, and tells its reply.
+/// Sends one command through the log, or as a read, and returns its reply.
 pub fn call(store: &mut Store, timestamp: Stamp, flags: u8, argv: &[Vec<u8>]) -> String {
     let (mut body, mut replies) = (Vec::new(), Replies::default());
     if command(&mut body, flags, argv).is_read() {
@@ -51,7 +51,7 @@ pub fn call(store: &mut Store, timestamp: Stamp, flags: u8, argv: &[Vec<u8>]) ->
     text
 }
 
-/// An entry that only carries a stamp.
+/// Applies an entry that only carries a timestamp.
 pub fn tick(store: &mut Store, stamp: Stamp) {
     let entry = Entry { term: Term(1), slot: store.applied().next(), stamp, ..Entry::default() };
     store.apply(&entry, None);

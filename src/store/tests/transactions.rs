@@ -73,7 +73,7 @@ pub(crate) fn restore(bytes: &[u8]) -> Store {
     load(id_of(bytes).unwrap(), bytes.chunks(5))
 }
 
-/// The snapshot as PBFT's state transfer rebuilds it from an outline and buckets.
+/// The snapshot as PBFT's state transfer rebuilds it from a manifest and buckets.
 pub(super) fn transferred(store: &mut Store) -> Vec<u8> {
     let (file, mut indexing) = (snapshot(store), Indexing::begin());
     indexing.feed(&file).unwrap();

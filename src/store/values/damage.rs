@@ -5,7 +5,7 @@ use bytes::Bytes;
 use quorate_core::base::{GroupId, SortedMap};
 use std::sync::Arc;
 
-/// Further ones are noted when they are read again.
+/// The maximum number of recorded damaged values. Further ones are recorded when they are read again.
 const DAMAGED_MAX: usize = 64 << 10;
 
 /// Finds a value elsewhere.
@@ -14,7 +14,8 @@ type Fallback = Arc<dyn Fn(GroupId, &ValueDigest) -> Option<Bytes> + Send + Sync
 #[derive(Default)]
 pub(super) struct Damage {
     values: SortedMap<(GroupId, ValueDigest), Location>,
-    /// What was wrong with the first since the last report, and how many there were.
+    /// The error of the first damaged value since the last report, and the number of damaged values since
+    /// then.
     unreported: Option<(String, usize)>,
     fallback: Option<Fallback>,
 }
@@ -47,7 +48,8 @@ impl Values {
         }
     }
 
-    /// Has a value repaired if it lies at one of the `lost` locations, which are of one segment and rise.
+    /// Marks a value for repair if it is stored at one of the `lost` locations. These must be in one segment,
+    /// in ascending order.
     pub fn note_if_lost(&self, group: GroupId, digest: &ValueDigest, lost: &[Location]) {
         let stored = self.inner().index.get(self.fingerprint(group, digest)).map(|entry| entry.at);
         let is_lost = |at: &Location| {
@@ -65,7 +67,7 @@ impl Values {
         Some(if count == 1 { why } else { format!("{why}, and so are {} more", count - 1) })
     }
 
-    /// Those that are still needed, by their groups.
+    /// The damaged values that are still needed, sorted by group.
     pub fn damaged(&self) -> Vec<Row> {
         let inner = &mut *self.inner();
         let is_live = |(group, digest): &(GroupId, ValueDigest)| {
@@ -109,7 +111,7 @@ impl Values {
     pub(super) fn unlist_damaged(&self) {
         for Row { group, digest, .. } in self.damaged() {
             let at = self.inner().index.get(self.fingerprint(group, &digest)).map(|entry| entry.at);
-            // If this fails, that start meets the damage again.
+            // If this fails, the next start meets the damage again.
             at.into_iter().for_each(|at| _ = self.files.unlist(at));
         }
     }

@@ -1,7 +1,7 @@
-//! The BLAKE3 hashes of many short inputs, computed side by side.
+//! Computes the BLAKE3 hashes of many short inputs in parallel, with SIMD.
 //!
-//! The library uses wide registers only across the 1 KiB chunks of one input, so it hashes a short input at a tenth of its speed. Here each
-//! lane of the registers takes a chunk of any input, and then the next chunk that waits.
+//! The library uses wide registers only across the 1 KiB chunks of one input, so it hashes a short input at a
+//! tenth of its speed. Here each SIMD lane takes a chunk of any input, and then the next waiting chunk.
 
 use blake3::{BLOCK_LEN, CHUNK_LEN, OUT_LEN};
 use pulp::{Simd, WithSimd, bytemuck};
@@ -9,9 +9,9 @@ use smallvec::SmallVec;
 
 /// The library is as fast for a longer input.
 pub const SHORT_BYTES_MAX: usize = 7 * CHUNK_LEN;
-/// So few chunks leave most lanes empty, and the library is faster.
+/// With at most this many chunks, most lanes would be empty, and the library is faster.
 const FEW_CHUNKS: usize = 2;
-/// So many inputs need no allocation.
+/// Up to this many inputs need no allocation.
 const INLINE_MAX: usize = 64;
 const LANES_MAX: usize = 16;
 const BLOCK_WORDS: usize = BLOCK_LEN / 4;
@@ -76,7 +76,8 @@ fn hash_all_on<'a>(arch: pulp::Arch, inputs: impl Iterator<Item = &'a [u8]> + Cl
     inputs.map(hash).collect()
 }
 
-/// Reduces trees to their roots, a level at a time. `layer` has so many consecutive nodes of each as `counts` says.
+/// Reduces trees to their roots, one layer at a time. `layer` has the nodes of all trees in order, and
+/// `counts` says how many belong to each.
 fn merge(arch: pulp::Arch, mut layer: Hashes, mut counts: Vec<usize>) -> Hashes {
     while counts.len() < layer.len() {
         let mut rest = &layer[..];

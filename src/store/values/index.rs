@@ -1,18 +1,20 @@
-//! [`Index`]: where each value of the segments is. Dead values stay in it until their segment is collected.
+//! [`Index`]: the location of each value in the segment files. Dead values stay in it until their segment is collected.
 
 use super::Location;
 use hashbrown::HashTable;
 use quorate_core::base::prefetch::line;
 use smallvec::SmallVec;
 
-/// Tables grow one at a time, so that no write waits for all entries to move.
+/// The index is split into this many hash tables, which grow one at a time, so that no write waits for all
+/// entries to move.
 pub(super) const TABLES: usize = 256;
-/// So many entries are looked up together.
+/// The number of entries that are prefetched together.
 pub(super) const PREFETCHED_MAX: usize = 32;
 
 pub(super) type Fingerprints = SmallVec<[Fingerprint; PREFETCHED_MAX]>;
 
-/// 96 bits of a keyed hash of a group and a digest. Nobody can construct a collision, and among 2^32 values one has a chance of 2^-33.
+/// 96 bits of a keyed hash of a group and a digest. Nobody can construct a collision, and among 2^32 values a
+/// collision has a probability of 2^-33.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct Fingerprint([u32; 3]);
 
@@ -38,7 +40,8 @@ pub(super) struct Entry {
 pub(super) struct Index(Vec<HashTable<Entry>>);
 
 impl Index {
-    /// Loads these entries into the cache. A lookup misses it twice, and the misses overlap only in a loop as short as this.
+    /// Loads these entries into the CPU cache. A lookup has two cache misses, and the misses overlap only in
+    /// a loop as short as this.
     pub fn prefetch(&self, fingerprints: &[Fingerprint]) {
         for fingerprint in fingerprints {
             let table = self.0.get(fingerprint.table());

@@ -1,10 +1,11 @@
-//! [`Values`]: the long values of a shard's groups, stored by their digests in append-only *segments*.
+//! [`Values`]: the long values of a shard's groups, stored by their digests in append-only files, the *segments*.
 //!
-//! Records and checkpoints name a value by its digest alone. So a checkpoint is equal on all replicas, and a value can move to another
-//! segment without any change to them. Nothing here does I/O: the host writes the [`Batch`]es, and performs the [`Read`]s.
+//! Records and checkpoints (the snapshots on a node's disk) refer to a value by its digest alone. So a
+//! checkpoint is equal on all replicas, and a value can move to another segment without any change to them.
+//! Nothing here does I/O: the host writes the [`Batch`]es, and performs the [`Read`]s.
 //!
-//! A value is live while it has references. Each record in a table holds one. When a record gives it up, it is *retired* until the group
-//! has no older checkpoint.
+//! A value is live while it has references. Each record in a table holds one. A reference that a record drops
+//! is *retired*: it still counts until the group has no older checkpoint.
 
 mod damage;
 mod hashing;
@@ -35,7 +36,7 @@ use std::sync::Arc;
 const UNWRITTEN_BYTES_MAX: u64 = 12 << 20;
 /// The default of [`Values::slack_bytes`].
 const CACHE_SLACK_BYTES: u64 = 8 << 20;
-/// A blocking read is tried this often.
+/// The maximum number of attempts to read a value.
 const TRIES_MAX: usize = 4;
 
 /// The first 224 bits of a value's BLAKE3 hash.
@@ -65,11 +66,11 @@ pub struct Location {
     pub len: u32,
 }
 
-/// The host's files, for offline tools and for the reads that could not be foreseen.
+/// The host's files, for offline tools and for the reads that could not be prefetched.
 pub trait Files: Send + Sync {
-    /// Blocks.
+    /// Reads a value. Blocks.
     fn read(&self, at: Location) -> io::Result<Vec<u8>>;
-    /// Makes the full batches of `values` durable, or `all`. Blocks.
+    /// Makes the full batches of `values` durable or, with `all`, every batch. Blocks.
     fn write(&self, values: &Values, all: bool) -> io::Result<()>;
     /// Durably removes a value from its segment's index. Blocks.
     fn unlist(&self, _: Location) -> io::Result<()> {
@@ -81,7 +82,7 @@ pub trait Files: Send + Sync {
     fn fail(&self, why: &str) -> !;
 }
 
-/// What has happened since the start.
+/// Statistics since the node started.
 #[derive(Default)]
 pub struct Counters {
     /// Long values that commands found in memory, while their group had others on disk only.
@@ -94,11 +95,13 @@ pub struct Counters {
     pub written_bytes: SharedCounter,
     /// The part of `written_bytes` that garbage collection has moved.
     pub moved_bytes: SharedCounter,
-    /// The most by which the cache and what a command had loaded beside it have exceeded the cache's limit.
+    /// The largest amount by which the cache, together with the values that a command had loaded, has
+    /// exceeded the cache's limit.
     pub excess_bytes_max: SharedCounter,
 }
 
-/// The store's thread and the snapshot manager share it. Commands on cached values never take its lock.
+/// The long values of a shard, shared by the store's thread and the snapshot manager. Commands on cached
+/// values never take the lock.
 pub struct Values {
     inner: Locked<Inner>,
     hasher: SipHasher13,
@@ -107,11 +110,13 @@ pub struct Values {
     pub cache_bytes: SharedCounter,
     /// The cache may exceed its limit by this much while values are evicted. The simulator lowers it.
     pub slack_bytes: SharedCounter,
-    /// 1 if peers can supply the values that a start finds missing.
+    /// 1 if peers can supply values that are missing at startup. Damaged values are then removed from their
+    /// segment's index before the node stops.
     pub unlists_on_failure: SharedCounter,
     is_disk_short: SharedCounter,
     cached_bytes: SharedCounter,
-    /// By how much the cache is above its limit because a group has moved to this storage. It only falls.
+    /// The amount by which the cache may exceed its limit because a group has just begun to use this storage.
+    /// It falls as values are evicted.
     allowance: SharedCounter,
     unwritten_bytes: SharedCounter,
     /// Held while batches are written.
@@ -131,9 +136,9 @@ struct Inner {
 /// What a group's checkpoints still need.
 #[derive(Default)]
 struct Retention {
-    /// References, each list with the first slot whose checkpoint does not need them.
+    /// Lists of retired references, each with the first slot whose checkpoint does not need them.
     retired: VecDeque<(Slot, Vec<Fingerprint>)>,
-    /// The last list takes no more, because a checkpoint has begun since.
+    /// The last list accepts no more references, because a checkpoint has begun since it was created.
     is_closed: bool,
     /// The slot of the oldest checkpoint that is kept.
     oldest: Slot,
@@ -184,7 +189,7 @@ impl Values {
     pub fn set_writer(&self, wake: Box<dyn Fn() + Send + Sync>) {
         *self.wake_writer.lock() = Some(wake);
     }
-    /// On a short disk, less garbage is worth collecting.
+    /// Sets whether disk space is low. Segments are then collected even if they have less garbage.
     pub fn set_disk_short(&self, is_short: bool) {
         if self.is_disk_short() != is_short {
             self.is_disk_short.set(is_short.into());
@@ -200,7 +205,8 @@ impl Values {
     fn inner(&self) -> impl DerefMut<Target = Inner> {
         self.inner.lock()
     }
-    /// Groups share no values, so a peer learns nothing about a group of which it is no member.
+    /// The index key of a value. It includes the group: groups share no values, so a peer learns nothing
+    /// about a group of which it is not a member.
     fn fingerprint(&self, group: GroupId, digest: &ValueDigest) -> Fingerprint {
         let mut bytes = [0; 4 + ValueDigest::BYTES];
         bytes[..4].copy_from_slice(&group.0.to_le_bytes());
@@ -310,7 +316,7 @@ impl Values {
         }
     }
 
-    /// A checkpoint of the group begins. Returns the one that it may be a delta on.
+    /// Notes that a checkpoint of the group begins. Returns the checkpoint that it may be a delta on.
     pub(crate) fn begin_incremental(&self, group: GroupId) -> Option<Slot> {
         let mut inner = self.inner();
         let retention = inner.groups.entry(group).or_default();
@@ -324,7 +330,7 @@ impl Values {
         self.inner().groups.entry(group).or_default().base = base;
     }
 
-    /// The group keeps no checkpoint before `oldest`.
+    /// Records that the group keeps no checkpoint before `oldest`.
     pub fn set_oldest(&self, group: GroupId, oldest: Slot) {
         let mut inner = self.inner();
         let retention = inner.groups.entry(group).or_default();
@@ -385,7 +391,7 @@ impl Values {
         staged.unwrap_or_else(|| {
             self.counters.blocking_reads.add(1);
             self.get(group, digest).unwrap_or_else(|why| {
-                // No repair brings a value that the index lacks.
+                // A repair cannot restore a value that the index lacks.
                 if can_be_undone && self.inner().index.get(self.fingerprint(group, digest)).is_some() {
                     Unreadable(*digest).raise()
                 }

@@ -1,4 +1,5 @@
-//! Prefetches values. A value that has arrived stays in memory until everybody who has asked for it is done, however small the cache is.
+//! Prefetches values from disk. A value that has arrived stays in memory until all its requesters are done,
+//! however small the cache is.
 
 use super::index::Fingerprint;
 use super::{Location, TRIES_MAX, ValueDigest, Values};
@@ -10,7 +11,7 @@ use std::sync::Arc;
 
 /// One batch prefetches at most this much. Beyond it, its reads block.
 const BATCH_BYTES_MAX: usize = 32 << 20;
-/// Batches that are not next prefetch only while less is held for all.
+/// Batches other than the next one prefetch only while all prefetched values together take less than this.
 const AHEAD_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -35,7 +36,7 @@ struct Staged {
     fingerprint: Fingerprint,
     users: u32,
     len: u32,
-    /// It is empty if the value was freed before it was read.
+    /// `None` until the read ends. The bytes are empty if the value was freed before it was read.
     result: Option<Result<Bytes, String>>,
 }
 
@@ -43,7 +44,7 @@ struct Staged {
 pub(super) struct Staging {
     values: HashTable<Staged>,
     bytes: usize,
-    /// Each is for one of `values`, or was.
+    /// The reads to start. The value of a read may since have left `values`.
     queue: VecDeque<Read>,
 }
 
@@ -54,7 +55,7 @@ impl Staging {
     fn find_mut(&mut self, fingerprint: Fingerprint) -> Option<&mut Staged> {
         self.values.find_mut(fingerprint.hash(), |it| it.fingerprint == fingerprint)
     }
-    /// Gives those who have failed to read a value its intact copy.
+    /// Replaces the result of a failed read with an intact copy of the value.
     pub fn repair(&mut self, fingerprint: Fingerprint, value: &[u8]) {
         self.find_mut(fingerprint)
             .into_iter()
@@ -70,10 +71,10 @@ impl Staging {
 pub struct Reads {
     values: Option<Arc<Values>>,
     held: SortedSet<Fingerprint>,
-    /// Those that had not arrived when it last looked.
+    /// The values that had not arrived at the last check.
     awaited: Vec<Fingerprint>,
     bytes: usize,
-    /// The batch is known to read no other cold value.
+    /// The batch is known to read no other value from disk.
     pub is_complete: bool,
 }
 
@@ -83,7 +84,7 @@ impl Reads {
         self.hold(values, (group, digest), !self.is_full())
     }
 
-    /// Like `add`, whatever it has already.
+    /// Like `add`, but ignores the limit on prefetched bytes.
     pub(crate) fn insist(&mut self, values: &Arc<Values>, group: GroupId, digest: &ValueDigest) {
         self.hold(values, (group, digest), true);
     }

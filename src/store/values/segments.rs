@@ -1,4 +1,5 @@
-//! The segments: what waits to be written to them, how much of each is live, and which to collect.
+//! Tracks the segments, the append-only files of long values: the data that waits to be written, how much of
+//! each is live, and which to garbage-collect.
 
 use super::index::{Fingerprint, Fingerprints, PREFETCHED_MAX, TABLES};
 use super::{Inner, Location, ValueDigest, Values};
@@ -12,9 +13,9 @@ const BATCH_BYTES: usize = 1 << 20;
 /// Segments grow with the data so that there are about this many, up to `SEGMENT_BYTES_MAX`.
 const SEGMENTS_AIM: u64 = 64;
 const SEGMENT_BYTES_MAX: u64 = 1 << 30;
-/// Segments are collected while more than one part in so many of all bytes is dead.
+/// Segments are collected while more than `1 / DEAD_SHARE_MAX` of all bytes are dead.
 const DEAD_SHARE_MAX: u64 = 3;
-/// On a short disk, each segment is collected that has more than this.
+/// When disk space is low, each segment is collected of which more than `1 / SHORT_DEAD_SHARE_MAX` is dead.
 const SHORT_DEAD_SHARE_MAX: u64 = 16;
 pub const ROW_BYTES: usize = 4 + ValueDigest::BYTES + 4;
 
@@ -64,13 +65,13 @@ struct Segment {
     space: Space,
     /// The entries of the index that point into it.
     entries: u32,
-    /// Its collection has failed, so others come first.
+    /// How often the segment's collection has failed. Segments with fewer failures are collected first.
     failures: u32,
     /// Its file is gone, so it cannot be collected until its live values are replaced or dead.
     is_lost: bool,
-    /// Where the last value has moved to that has left it.
+    /// The new location of the value that was last moved out of the segment.
     last_move: Option<Location>,
-    /// Its dead bytes after holes were last punched into it.
+    /// The dead bytes that remained after holes were last punched into the segment.
     unpunched_bytes: u64,
     hole_bytes: u64,
 }
@@ -168,7 +169,8 @@ impl Values {
         at
     }
 
-    /// Takes a segment that was found at startup, with its values. Segments must come in rising order, and are never appended to.
+    /// Adds a segment that was found at startup, with its values. Segments must come in ascending order, and
+    /// are never appended to.
     pub fn recover(&self, segment: u32, rows: impl Iterator<Item = (Location, Row)>) {
         let inner = &mut *self.inner();
         inner.segments.all.entry(segment).or_default();
@@ -184,7 +186,7 @@ impl Values {
         }
     }
 
-    /// The file of a recovered segment has this size. What its index does not list is garbage.
+    /// Records the file size of a recovered segment. The bytes that its index does not list are garbage.
     pub fn recover_size(&self, segment: u32, bytes: u64) {
         let segments = &mut self.inner().segments;
         let space = &mut segments.all.entry(segment).or_default().space;
@@ -193,7 +195,7 @@ impl Values {
         segments.total.bytes += unlisted;
     }
 
-    /// The batches that are not durable, oldest first: the full ones, or `all`.
+    /// The batches that are not durable, oldest first. The open batch is included only with `all`.
     pub fn unwritten(&self, all: bool) -> Vec<Arc<Batch>> {
         let segments = &mut self.inner().segments;
         if all {
@@ -202,7 +204,7 @@ impl Values {
         segments.full.iter().cloned().collect()
     }
 
-    /// The first `count` of the unwritten batches are durable.
+    /// Records that the first `count` of the unwritten batches are durable.
     pub fn written(&self, count: usize) {
         let batches = Vec::from_iter(self.inner().segments.full.drain(..count));
         let bytes: u64 = batches.iter().map(|batch| batch.values.len() as u64).sum();
@@ -214,7 +216,7 @@ impl Values {
         self.inner().segments.total
     }
 
-    /// Ends the current segment, and returns all that hold anything dead.
+    /// Ends the current segment, and returns all segments that hold any dead bytes.
     pub fn segments_with_garbage(&self) -> Vec<u32> {
         let segments = &mut self.inner().segments;
         segments.close_segment();
@@ -281,7 +283,7 @@ impl Values {
         inner.segments.all.entry(from.segment).and_modify(|segment| segment.last_move = Some(to));
     }
 
-    /// Whether values have left the segment whose new copies are not durable yet.
+    /// Whether values were moved out of the segment whose new copies are not durable yet.
     pub fn has_unwritten_moves(&self, segment: u32) -> bool {
         let segments = &self.inner().segments;
         let oldest = segments.full.front().map_or(&segments.open, Arc::as_ref);
@@ -296,7 +298,7 @@ impl Values {
         segments.all.iter().filter(|(_, it)| has_died(it)).map(|(number, _)| *number).collect()
     }
 
-    /// The segment's file has this many bytes of holes in all.
+    /// Records that the segment's file now has `hole_bytes` of holes in total.
     pub fn punched(&self, segment: u32, hole_bytes: u64) {
         let Segments { all, total, .. } = &mut self.inner().segments;
         let Some(segment) = all.get_mut(&segment) else { return };
@@ -307,8 +309,8 @@ impl Values {
         total.bytes -= freed;
     }
 
-    /// Forgets the dead ones of the values that a segment's index lists, and returns which are still there. `None` if the segment has
-    /// others too, or if its file must stay as it is for now.
+    /// Forgets the dead values among `rows`, which a segment's index lists, and returns which rows are still
+    /// live. Returns `None` if the segment also has unlisted values, or if its file must not change yet.
     pub fn sift(&self, segment: u32, rows: &[(Location, Row)]) -> Option<Vec<bool>> {
         let kept = self.keeps(rows);
         let entries = self.inner().segments.all.get(&segment)?.entries as usize;
@@ -327,7 +329,8 @@ impl Values {
         }
     }
 
-    /// The live values below `end` that a segment's damaged index has lost. The dead ones are forgotten, so only the collector may call it.
+    /// Returns the live values below `end` that a segment's damaged index no longer lists. It also forgets
+    /// the dead ones, so only the garbage collector may call it.
     pub fn unlisted(&self, segment: u32, end: u32, rows: &[(Location, Row)]) -> Vec<Location> {
         let is_there = |(at, row): &&(Location, Row)| {
             let fingerprint = self.fingerprint(row.group, &row.digest);

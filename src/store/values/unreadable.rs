@@ -1,7 +1,8 @@
-//! [`Unreadable`]: ends a command that has met a damaged value which nobody had foreseen.
+//! [`Unreadable`]: aborts a command that has met a damaged value on disk which was not prefetched.
 //!
-//! Any access to a record may read the disk, so the failure unwinds instead of passing through every signature. It is no panic, and calls no
-//! panic hook. Only `keyspace::attempt` allows it, and returns the state to where it was.
+//! Any access to a record may read the disk, so the failure unwinds instead of passing through every
+//! signature. It is not a panic, and calls no panic hook. Only `keyspace::attempt` allows it, and rolls the
+//! state back.
 
 use super::ValueDigest;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -17,7 +18,7 @@ impl Unreadable {
         resume_unwind(Box::new(self))
     }
 
-    /// A panic passes through.
+    /// Runs `body`, and catches an `Unreadable`. A panic passes through.
     #[inline]
     pub(crate) fn catch<T>(body: impl FnOnce() -> T) -> Result<T, Unreadable> {
         catch_unwind(AssertUnwindSafe(body))

@@ -1,4 +1,4 @@
-//! Read modes on real processes: under a partition, a pause, a wrong clock and the loss of the quorum.
+//! Read modes on real processes: under a network split, a pause, a wrong clock and the loss of the quorum.
 
 use crate::cluster::harness::{Client, Cluster, Reply, await_some, await_true};
 use crate::cluster::members::change;

@@ -33,7 +33,7 @@ impl Cluster {
     pub fn json(&self, node: usize, path: &str) -> Value {
         serde_json::from_str(&self.http_get(node, path).expect("the node answers").1).expect("JSON")
     }
-    /// The same, or null if it does not.
+    /// Like `json`, but returns null if the node does not answer.
     pub fn poll(&self, node: usize, path: &str) -> Value {
         self.http_get(node, path).and_then(|(_, text)| serde_json::from_str(&text).ok()).unwrap_or_default()
     }
@@ -66,7 +66,7 @@ impl Cluster {
         let lines = page.lines().filter(|line| line.starts_with(&start) && line.contains(label));
         lines.map(|line| line.rsplit(' ').next()?.parse().ok()).collect()
     }
-    /// Their sum, or 0 if the node does not answer.
+    /// The sum of those series, or 0 if the node does not answer.
     pub fn metric_with(&self, node: usize, name: &str, label: &str) -> f64 {
         self.series(node, name, label).unwrap_or_default().iter().sum()
     }

@@ -46,7 +46,7 @@ impl Reply {
     pub fn is_error(&self, prefix: &str) -> bool {
         matches!(self, Reply::Error(text) if text.starts_with(prefix))
     }
-    /// Says that the node cannot tell now: nobody leads, it is behind, or the outcome is unknown.
+    /// Whether this is a temporary error: there is no leader, the node is behind, or the outcome is unknown.
     pub fn is_put_off(&self) -> bool {
         ["INDETERMINATE", "CLUSTERDOWN", "TRYAGAIN"].iter().any(|prefix| self.is_error(prefix))
     }
@@ -88,11 +88,11 @@ impl Client {
         let what = || format!("the expected reply to {:.200}", argv.join(" "));
         await_some(|| Some(self.call(&argv[..])).filter(&is_final), what)
     }
-    /// Repeats it while the node puts it off.
+    /// Repeats a command while it gets a temporary error.
     pub fn ask(&mut self, command: impl Argv) -> Reply {
         self.ask_until(command, |reply| !reply.is_put_off())
     }
-    /// Repeats it while the node puts it off or is loading.
+    /// Repeats a command while it gets a temporary error or `LOADING`.
     pub fn served(&mut self, command: impl Argv) -> Reply {
         self.ask_until(command, Reply::is_served)
     }

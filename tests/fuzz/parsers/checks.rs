@@ -19,7 +19,7 @@ use quorate_store::{HashKey, Options, Store};
 use std::io::Read;
 use std::sync::LazyLock;
 
-/// A size for the pieces in which the same input arrives a second time.
+/// The chunk size for feeding the same input a second time.
 fn step(data: &[u8]) -> usize {
     1 + data.len() % 13
 }
@@ -156,7 +156,8 @@ pub fn store() -> Store {
     Store::new(Options { group: GROUP_ONE, key: HashKey([7; 16]), bucket_bits: 8 })
 }
 
-/// A snapshot of the store, without its checksum. The verdict does not depend on the pieces, and a store that loads it can hash it.
+/// A snapshot of the store, without its checksum. The verdict does not depend on the chunk size, and a store
+/// that loads it can hash it.
 pub fn snapshot(data: &[u8]) -> bool {
     let bytes = [data, blake3::hash(data).as_bytes()].concat();
     let inspect = |step: usize| {

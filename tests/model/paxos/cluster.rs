@@ -1,4 +1,4 @@
-//! Three Paxos nodes and their network: all that can happen within bounds.
+//! The model of three Paxos nodes and their network: its states, events and properties.
 
 use super::super::explore::{Model, Property};
 use super::node::{Core, Effects, Mail, NODES, Node, Value};
@@ -14,11 +14,11 @@ use std::sync::Arc;
 /// How far the model is explored.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// So many nodes propose and time out. The others only accept and learn.
+    /// The number of nodes that propose and time out. The others only accept and learn.
     pub proposers: u8,
-    /// So many slots may be open at a time.
+    /// The number of slots that may be open at a time.
     pub alpha: u64,
-    /// The messages about later slots are lost.
+    /// The number of slots. Messages about later slots are dropped.
     pub slots: u64,
     /// Whether rejections and notices of chosen values arrive, besides the messages of the two phases.
     pub all_messages: bool,
@@ -29,7 +29,7 @@ pub struct Bounds {
 /// Numbers of events.
 #[derive(Clone, Copy, Debug, Default, Hash)]
 pub struct Budget {
-    /// At each proposer.
+    /// The number of commands at each proposer.
     pub commands: u8,
     /// A timeout begins a new ballot, or repeats a request.
     pub timeouts: u8,
@@ -40,7 +40,6 @@ pub struct Budget {
     pub wipes: u8,
 }
 
-/// The model.
 pub struct Cluster<C>(pub Bounds, pub PhantomData<C>);
 
 #[derive(Clone, Copy, Debug)]
@@ -51,18 +50,18 @@ pub enum Event {
     Durable(usize),
     /// The message with this key arrives.
     Deliver(u64),
-    /// A node loses power and starts again. So many of its writes survive.
+    /// A node loses power and restarts. The second field is the number of its pending writes that survive.
     Crash(usize, usize),
     Wipe,
 }
 
-/// A state. The sets at its end are what has been seen so far.
+/// A state of the model. The sets in its last fields record the history so far.
 #[derive(Clone)]
 pub struct State<C> {
     nodes: [Arc<Node<C>>; NODES as usize],
     /// Every message that was ever sent, by key. Each can arrive at any time, any number of times, or never.
     mail: Vec<Mail>,
-    /// Its `commands` are unused.
+    /// The events that have happened so far. Its `commands` field is unused.
     used: Budget,
     commands: [u8; NODES as usize],
     accused: bool,

@@ -1,8 +1,10 @@
-//! Both Paxos cores, explored exhaustively at small bounds: three of the very types that nodes run, a network that loses, delays,
-//! reorders and repeats messages, disks that lose what is not durable, and timeouts at any step.
+//! Exhaustive model checking of both Paxos cores at small bounds. It runs three real cores with a network
+//! that loses, delays, reorders and duplicates messages, disks that lose unsynced writes, and timeouts at any
+//! step.
 //!
 //! The test `full_tier_the_given_bounds_are_safe` explores
-//! `QUORATE_PAXOS_MODEL=has_leader,proposers,alpha,slots,all_messages,commands,timeouts,crashes,slow_writes,wipes`, which may take hours.
+//! `QUORATE_PAXOS_MODEL=has_leader,proposers,alpha,slots,all_messages,commands,timeouts,crashes,slow_writes,wipes`,
+//! which may take hours.
 
 mod cluster;
 mod node;
@@ -23,10 +25,10 @@ fn duel(budget: Budget) -> Bounds {
     Bounds { proposers: 2, alpha: 1, slots: 1, all_messages: false, budget }
 }
 
-fn is_safe<C: Core>(bounds: Bounds, meets_with: &[&str]) {
+fn is_safe<C: Core>(bounds: Bounds, expected_conditions: &[&str]) {
     let report = explore::explore(&Cluster::<C>(bounds, PhantomData));
     report.print(bounds);
-    report.assert_safe(meets_with);
+    report.assert_safe(expected_conditions);
 }
 
 #[test]

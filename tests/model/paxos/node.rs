@@ -1,4 +1,5 @@
-//! A node of the model: a real Paxos core, its disk, and what waits for the disk.
+//! A node of the model: a real Paxos core, its disk, and the writes and messages that wait for the disk. A
+//! *ticket* is the sequence number of a log write.
 
 use quorate_consensus::paxos::{MultiPaxos, Paxos, Replay, Setup};
 use quorate_consensus::raft::{Base, Mark, Options};
@@ -59,7 +60,7 @@ impl Value {
     }
 }
 
-/// What a restart would read, without what was overwritten.
+/// The durable state that a restart would read, without overwritten records.
 #[derive(Clone, Default)]
 struct Disk {
     /// The generation of the member id.
@@ -105,7 +106,8 @@ pub struct Node<C> {
     out: Outbox,
     disk: Disk,
     durable: Ticket,
-    /// Writes under way, oldest first: each a burst's records, and the ticket of the last.
+    /// The pending writes, oldest first. Each has the records of one turn of the event loop, and the ticket
+    /// of the last record.
     writes: Vec<(Ticket, Vec<Note>)>,
     /// Messages that wait for a write.
     held: Vec<(Ticket, Mail)>,
@@ -113,7 +115,7 @@ pub struct Node<C> {
     state_hash: u64,
 }
 
-/// What a step brings to the outside.
+/// The visible effects of a step.
 #[derive(Default)]
 pub struct Effects {
     pub sent: Vec<Mail>,
@@ -127,7 +129,8 @@ impl<C: Core> Node<C> {
         Node::start(id, alpha, Disk::default())
     }
     fn start(id: NodeId, alpha: u64, disk: Disk) -> Node<C> {
-        // No answer may depend on who was heard when, so pre-votes and the leader's quorum check are off.
+        // The model abstracts time, so no answer may depend on when a peer was last heard. Pre-votes and the
+        // leader's quorum check are therefore off.
         let options = Options {
             pre_vote: false,
             check_quorum: false,
@@ -161,7 +164,7 @@ impl<C: Core> Node<C> {
         self.disk.votes.contains(proposal)
     }
 
-    /// Gives the core one input and ends the burst. What it commits is applied at once.
+    /// Gives the core one input and ends its turn. Committed entries are applied at once.
     pub fn step(&mut self, input: Input<Message>) -> Effects {
         if matches!(input, Input::Timeout) {
             self.now = self.now.after(TIMEOUT);
@@ -179,7 +182,7 @@ impl<C: Core> Node<C> {
         self.draw();
         effects
     }
-    /// All writes under way are finished.
+    /// Makes all pending writes durable.
     pub fn finish_writes(&mut self) -> Effects {
         self.durable = self.writes.last().expect("something is written").0;
         std::mem::take(&mut self.writes).into_iter().for_each(|(_, notes)| self.disk.write(notes));
@@ -188,14 +191,15 @@ impl<C: Core> Node<C> {
         effects.sent.splice(0..0, free.into_iter().map(|(_, mail)| mail));
         effects
     }
-    /// The node goes down and comes up again. Of its writes under way the first `kept` survive.
+    /// Crashes and restarts the node. The first `kept` pending writes survive.
     pub fn crash(&self, kept: usize) -> Node<C> {
         let mut disk = self.disk.clone();
         self.writes.iter().take(kept).for_each(|(_, notes)| disk.write(notes.clone()));
         Node::start(self.id, self.alpha, disk)
     }
 
-    /// The node loses its disk, and returns as the next holder of its position. No membership lists that one yet.
+    /// The node loses its disk, and returns as the next generation of its position, which no membership lists
+    /// yet.
     pub fn wipe(&self) -> Node<C> {
         let (generation, votes) = (self.disk.generation + 1, self.disk.votes.clone());
         Node::start(self.id, self.alpha, Disk { generation, votes, ..Disk::default() })

@@ -1,4 +1,5 @@
-//! Single paths through the model, for bugs that lie too deep for the gate's bounds and are too rare for random seeds.
+//! Single paths through the model, for bugs that are too deep for the gate's bounds and too rare for random
+//! seeds.
 
 use super::super::explore::Model;
 use super::cluster::{Bounds, Budget, Cluster, Event, State};

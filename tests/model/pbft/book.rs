@@ -1,5 +1,5 @@
-//! Replicas and letters by number. What a replica does upon a letter depends on the two of them alone, so it is computed once, however
-//! many states of the group it is a part of.
+//! Interns replica states and messages as numbers, and caches transitions. A replica's reaction depends only
+//! on its state and the message, so it is computed once, however many states of the group contain that pair.
 
 use quorate_consensus::Protocol;
 use quorate_consensus::pbft::Options;
@@ -16,10 +16,11 @@ use std::time::Duration;
 /// Replicas have the ids 1 to 4.
 pub const NODES: usize = 4;
 
-/// Nothing but suspicion has a time-out within this: who catches up, and how, is not explored.
+/// A time that the model never reaches. Only the view-change timeout is shorter, so catching up is not
+/// explored.
 const LONG: Duration = Duration::from_secs(1 << 24);
 
-/// What the replicas are tuned by: no checkpoint within reach, and only lost patience is due soon.
+/// The replicas' options: no checkpoint is ever reached, and only the view-change timeout can fire.
 fn options(fast_path: bool) -> Options {
     Options { status_every: LONG, stall_after: LONG, fast_path, ..Options::default() }
 }
@@ -28,32 +29,32 @@ fn options(fast_path: bool) -> Options {
 pub struct Replica {
     host: SimReplica,
     now: Instant,
-    /// What it has executed: slot and value.
+    /// The slots and digests that it has executed.
     pub executed: Vec<Vote>,
-    /// What its view began with, above no checkpoint.
+    /// The values with which its current view began.
     pub chosen: Vec<Vote>,
-    /// It has accused, or convicted, one who is no liar.
-    pub slanders: bool,
+    /// Whether it has accused a correct replica, or holds proof against one.
+    pub has_accused_correct: bool,
 }
 
-/// Something that a replica meets with.
+/// An input to a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Event {
-    /// It is told the letter of this number.
+    /// The message with this number arrives.
     Hears(u32),
-    /// It has waited for too long.
+    /// Its view-change timeout fires.
     TimesOut,
 }
 
-/// What came of it.
+/// The result of an event.
 pub struct Step {
-    /// The replica's number from now on.
+    /// The number of the replica's new state.
     pub replica: u32,
-    /// Letters that it wrote.
+    /// The numbers of the messages that it sent.
     pub envelopes: Vec<u32>,
 }
 
-/// All that were met with.
+/// All replica states, messages and transitions seen so far.
 pub struct Book {
     byzantine: NodeSet,
     options: Options,
@@ -65,7 +66,7 @@ pub struct Book {
 }
 
 impl Book {
-    /// Empty, of a group in which these lie, with the fast path or without.
+    /// An empty cache for a group with these Byzantine replicas, with or without the fast path.
     pub fn new(byzantine: NodeSet, fast_path: bool) -> Book {
         Book {
             byzantine,
@@ -78,11 +79,12 @@ impl Book {
         }
     }
 
-    /// A replica that has never run and has heard of these batches. Gives back what it writes, too.
+    /// Creates a fresh replica that has received these batches. The result includes the messages that it
+    /// sends.
     pub fn newcomer(&mut self, id: NodeId, pending: &[Batch]) -> Step {
         let now = Instant(1_000_000);
         let mut host = SimReplica::new(setup(id, NODES, 1, &self.options), now);
-        // Where it stands is said at once, and not again within reach.
+        // It sends its status now, and not again within the explored time.
         host.tick(now);
         for batch in pending {
             let (from, batch) = (batch.origin.node, batch.clone());
@@ -91,15 +93,13 @@ impl Book {
         self.enter(host, now, false)
     }
 
-    /// The replica of this number.
     pub fn replica(&self, number: u32) -> &Replica {
         &self.replicas[number as usize]
     }
-    /// The letter of this number.
     pub fn envelope(&self, number: u32) -> &Envelope {
         &self.envelopes[number as usize]
     }
-    /// The number of a letter.
+    /// Interns a message, and returns its number.
     pub fn number_of(&mut self, envelope: Envelope) -> u32 {
         let mut hasher = DefaultHasher::new();
         format!("{envelope:?}").hash(&mut hasher);
@@ -110,19 +110,21 @@ impl Book {
         })
     }
 
-    /// What a replica does.
+    /// Applies an event to the replica state with this number.
     pub fn step(&mut self, number: u32, event: Event) -> Rc<Step> {
         if let Some(known) = self.steps.get(&(number, event)) {
             return known.clone();
         }
         let before = &self.replicas[number as usize];
-        let (mut host, mut now, slanders) = (before.host.clone(), before.now, before.slanders);
+        let (mut host, mut now, has_accused_correct) =
+            (before.host.clone(), before.now, before.has_accused_correct);
         match event {
             Event::Hears(envelope) => {
                 let Envelope { from, message, .. } = self.envelope(envelope).clone();
                 host.hear(now, from, message);
             }
-            // `f + 1` lose it together: another has said that it does. That others are told who waits is no step of its own.
+            // A replica leaves a view only if `f + 1` have timed out, so it first gets another replica's
+            // complaint. Merely forwarding requests does not count as a step.
             Event::TimesOut => {
                 host.hear(now, other_than(host.id()), complaint(&host));
                 host.mail.clear();
@@ -132,14 +134,15 @@ impl Book {
                 }
             }
         }
-        let step = Rc::new(self.enter(host, now, slanders));
+        let step = Rc::new(self.enter(host, now, has_accused_correct));
         self.steps.insert((number, event), step.clone());
         step
     }
 
-    /// Takes up a replica as it is now, and what it has written.
+    /// Interns the replica's current state and the messages that it has sent.
     fn enter(&mut self, mut host: SimReplica, now: Instant, slandered: bool) -> Step {
-        // Who stands where is for those who catch up; requests are known to whom they shall be known to.
+        // Drops status messages, which only serve catching up, and requests, which the model has already
+        // given to the replicas that should have them.
         let mail = std::mem::take(&mut host.mail);
         let is_of_use = |envelope: &Envelope| {
             let is_known = matches!(envelope.message, Message::Status(_) | Message::Request { .. });
@@ -149,45 +152,46 @@ impl Book {
         let envelopes = said.into_iter().map(|envelope| self.number_of(envelope)).collect();
         let accused = std::mem::take(&mut host.faults).into_iter().map(|fault| fault.peer);
         let blamed = accused.chain(host.core.proofs().map(|(node, ..)| node));
-        let slanders = blamed.fold(slandered, |so_far, node| so_far || !self.byzantine.contains(node));
+        let has_accused_correct =
+            blamed.fold(slandered, |so_far, node| so_far || !self.byzantine.contains(node));
         let executed: Vec<Vote> = host.history.iter().map(value).collect();
         let mut hasher = DefaultHasher::new();
-        (host.id(), slanders).hash(&mut hasher);
+        (host.id(), has_accused_correct).hash(&mut hasher);
         host.core.hash_state(&mut hasher);
         executed.iter().for_each(|vote| (vote.slot, vote.digest).hash(&mut hasher));
         let state_hash = hasher.finish();
         let replicas = &mut self.replicas;
         let replica = *self.by_state_hash.entry(state_hash).or_insert_with(|| {
             let chosen = chosen(&host);
-            replicas.push(Replica { host, now, executed, chosen, slanders });
+            replicas.push(Replica { host, now, executed, chosen, has_accused_correct });
             replicas.len() as u32 - 1
         });
         Step { replica, envelopes }
     }
 
-    /// How many replicas, letters and steps there are.
+    /// The numbers of replica states, messages and transitions.
     pub fn counts(&self) -> (usize, usize, usize) {
         (self.replicas.len(), self.envelopes.len(), self.steps.len())
     }
 }
 
-/// Somebody else.
+/// The id of some other replica.
 fn other_than(id: NodeId) -> NodeId {
     NodeId(if id == NodeId(1) { 2 } else { 1 })
 }
 
-/// Of the view that the seat is in, by somebody who stands where it does.
+/// A complaint about the replica's current view, from a peer that has executed as far as it has.
 fn complaint(host: &SimReplica) -> Message {
     let executed = host.history.last().map_or(Slot::ZERO, |entry| entry.slot);
     Message::Status(Status { complains: true, ..Status::at(host.core.view(), executed) })
 }
 
-/// A value by what it says; its stamp is compared with the rest of it.
+/// The slot and digest of an entry. The digest covers its timestamp too.
 fn value(entry: &Entry) -> Vote {
     Vote { slot: entry.slot, digest: digest(entry) }
 }
 
-/// What a replica's view began with.
+/// The values with which the replica's current view began.
 fn chosen(host: &SimReplica) -> Vec<Vote> {
     let Some(new_view) = host.core.new_view() else { return Vec::new() };
     let changes: Vec<&Change> = new_view.changes.iter().collect();
@@ -196,23 +200,23 @@ fn chosen(host: &SimReplica) -> Vec<Vote> {
 }
 
 impl Replica {
-    /// Who it is.
     pub fn id(&self) -> NodeId {
         self.host.id()
     }
-    /// The view that it is in, or leaves its own for.
+    /// Its current view, or the view that it is changing to.
     pub fn view(&self) -> View {
         self.host.core.view()
     }
-    /// Whether a view after the first has begun here.
+    /// Whether it is active in a view after the first.
     pub fn has_begun_anew(&self) -> bool {
         View(0) < self.view() && self.host.core.is_active()
     }
-    /// Whether it waits for something that may come too late.
+    /// Whether its view-change timer is running.
     pub fn may_time_out(&self) -> bool {
         self.host.core.deadline().is_some_and(|at| at < self.now.after(LONG / 2))
     }
-    /// Whether the letter speaks of what has not begun here: it is not listened to now, and would be later.
+    /// Whether the message is about a view that has not begun at this replica. Such a message is ignored now,
+    /// but would count later.
     pub fn is_early(&self, envelope: &Envelope) -> bool {
         let core = &self.host.core;
         match &envelope.message {
@@ -223,11 +227,11 @@ impl Replica {
             }
             Message::ViewChange(change) => core.view() < change.view,
             Message::NewView(new_view) => core.view() < new_view.view,
-            // What is asked for and answered may be of use at another time.
+            // Other requests and answers may be useful at a later time.
             _ => true,
         }
     }
-    /// What it is, in a line.
+    /// A one-line description.
     pub fn line(&self) -> String {
         let core = &self.host.core;
         let is = if core.is_active() { "in" } else { "on its way to" };

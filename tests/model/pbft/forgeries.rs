@@ -1,4 +1,4 @@
-//! What a liar may say of the first slot, to each of the others.
+//! The messages about the first slot that a Byzantine replica may send to each of the others.
 
 use super::book::NODES;
 use quorate_core::base::{NodeId, Slot, View};
@@ -9,14 +9,14 @@ use quorate_sim::byzantine::sign;
 use quorate_sim::host::keys;
 use quorate_sim::pbft_cluster::Envelope;
 
-/// The first slot's value with this batch.
+/// The entry that puts this batch in the first slot.
 pub fn entry(batch: &Batch) -> Entry {
     let Batch { origin, sequence, min_pending, ref body, .. } = *batch;
     let (slot, kind) = (Slot(1), EntryKind::Batch);
     Entry { slot, kind, origin, sequence, min_pending, body: body.clone(), ..Entry::default() }
 }
 
-/// Letters of the liar's about either batch, in all views up to this one.
+/// All messages that the attacker may send about either batch, in every view up to `views`.
 pub fn all(attacker: NodeId, batches: &[Batch; 2], views: u64) -> Vec<Envelope> {
     let mut said = Vec::new();
     for view in (0..=views).map(View) {
@@ -54,7 +54,8 @@ fn votes(view: View, leads: bool, batch: &Batch) -> Vec<Message> {
     vec![accepts, commit]
 }
 
-/// A view-change that claims to have accepted everything, and that this was prepared in the view before.
+/// A view-change that claims to have accepted both batches, and to have prepared `prepared`, in the previous
+/// view.
 fn change(node: NodeId, view: View, prepared: Option<&Batch>, accepted: &[Batch; 2]) -> Message {
     let before = View(view.0 - 1);
     let vote = |batch: &Batch| Vote { slot: Slot(1), digest: digest(&entry(batch)) };

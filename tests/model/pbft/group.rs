@@ -1,4 +1,5 @@
-//! Four replicas and the links between them: what is sent over a link comes in its order, or not at all. One of them may lie.
+//! The model of four PBFT replicas, one of which may be Byzantine. A link delivers its messages in order or
+//! not at all.
 
 use super::super::explore::{Model, Property};
 use super::book::{Book, Event, NODES, Replica, Step};
@@ -11,57 +12,55 @@ use quorate_sim::pbft_cluster::{SimReplica, setup};
 use std::cell::RefCell;
 use std::rc::Rc;
 
-/// How far is explored.
+/// How far the model is explored.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// Nobody loses patience in this view.
+    /// The last view. No replica times out in it.
     pub views: u64,
-    /// So often somebody loses patience; others follow whoever has.
+    /// The number of timeouts. Other replicas may join a view change without one.
     pub timeouts: u8,
-    /// The backups wait for a request that the first primary never hears of.
+    /// Whether the backups wait for a second request, which the first primary never receives.
     pub two_requests: bool,
-    /// Who lies, if anybody: it says whatever it likes to whom it likes, and is told nothing.
+    /// The Byzantine replica, if any. It may send any forged message to any replica, and receives nothing.
     pub attacker: Option<NodeId>,
-    /// So many lies are told.
+    /// The number of forged messages.
     pub forgeries: u8,
-    /// What all have accepted is decided without commits.
+    /// Whether a value that all replicas have accepted is decided without commits.
     pub fast_path: bool,
 }
 
-/// The model.
 pub struct Group {
     bounds: Bounds,
     canary: Option<Canary>,
     book: RefCell<Book>,
-    /// Letters that the liar may write, by number.
+    /// The numbers of the messages that the attacker may send.
     forgeries: Vec<u32>,
-    /// The first is asked for at node 1, the other at the others, if there are two.
+    /// Node 1 gets the first request. With `two_requests`, the other nodes get the second.
     requests: [Batch; 2],
 }
 
-/// Something that happens.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Action {
-    /// The letter of this number, the oldest on its link, arrives.
+    /// The message with this number, which is the oldest on its link, arrives.
     Arrives(u32),
-    /// This replica, counted from 0, has waited for too long.
+    /// The replica with this index, counted from 0, times out.
     TimesOut(u8),
-    /// The liar writes the letter of this number.
+    /// The attacker sends the message with this number.
     Inject(u32),
 }
 
-/// A state.
+/// A state of the model.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
-    /// By number; the liar's place stays as it was.
+    /// The number of each replica's state. The attacker's never changes.
     replicas: [u32; NODES],
-    /// On their way, by number: sorted by links, the oldest first within each.
+    /// The link and number of each message in flight. They are sorted by link, with the oldest first on each.
     mail: Vec<(u8, u32)>,
     timeouts: u8,
     forgeries: u8,
 }
 
-/// The link between two replicas, counted from 0.
+/// The index of the link between two replicas, counted from 0.
 fn link(from: NodeId, to: NodeId) -> u8 {
     (from.0 - 1) * NODES as u8 + (to.0 - 1)
 }
@@ -78,7 +77,6 @@ impl State {
 }
 
 impl Group {
-    /// Everything is explored from here.
     pub fn new(bounds: Bounds, canary: Option<Canary>) -> Group {
         let byzantine: NodeSet = bounds.attacker.into_iter().collect();
         let mut book = Book::new(byzantine, bounds.fast_path);
@@ -91,7 +89,7 @@ impl Group {
         Group { bounds, canary, book: RefCell::new(book), forgeries, requests }
     }
 
-    /// How many replicas in how many states wrote how many letters in how many steps.
+    /// The numbers of distinct replica states, messages and transitions so far.
     pub fn counts(&self) -> (usize, usize, usize) {
         self.book.borrow().counts()
     }
@@ -105,7 +103,7 @@ impl Group {
         self.canary.map_or_else(step, |bug| canary::with(bug, step))
     }
 
-    /// A replica does something.
+    /// Applies an event to a replica. Returns whether the replica changed or sent anything.
     fn happens(&self, state: &mut State, at: usize, event: Event) -> bool {
         let step = self.step(state.replicas[at], event);
         let is_news = step.replica != state.replicas[at] || !step.envelopes.is_empty();
@@ -120,7 +118,7 @@ impl Group {
         }
     }
 
-    /// Letters that change nothing and never will are read at once.
+    /// Delivers at once the messages that have no effect now or later.
     fn tidy(&self, state: &mut State) {
         loop {
             let idle = state
@@ -148,7 +146,7 @@ impl Group {
         let correct = (0..NODES).filter(|at| !self.is_byzantine(*at));
         correct.for_each(|at| look(book.replica(state.replicas[at])));
     }
-    /// Who has executed what, and in which view it is now.
+    /// Each value that a correct replica has executed, with that replica's current view.
     fn executed(&self, state: &State) -> Vec<(View, Vote)> {
         let mut all = Vec::new();
         self.correct(state, |one| all.extend(one.executed.iter().map(|vote| (one.view(), *vote))));
@@ -231,7 +229,7 @@ impl Model for Group {
     }
 }
 
-/// What holds in every state.
+/// The invariants, which must hold in every state.
 const PROPERTIES: &[Property<Group>] = &[
     ("agreement", |group, state| {
         let executed = group.executed(state);
@@ -252,12 +250,12 @@ const PROPERTIES: &[Property<Group>] = &[
     }),
     ("nobody correct is accused", |group, state| {
         let mut holds = true;
-        group.correct(state, |one| holds &= !one.slanders);
+        group.correct(state, |one| holds &= !one.has_accused_correct);
         holds
     }),
 ];
 
-/// What holds in some, or the bounds are too tight to mean anything.
+/// Conditions that should hold in some state. They show that the bounds are wide enough to be meaningful.
 const SOMETIMES: &[Property<Group>] = &[
     ("all execute the first request", |group, state| {
         let mut all = true;

@@ -1,11 +1,14 @@
-//! The PBFT core, explored exhaustively at small bounds: four of the very replicas that nodes run, with links that keep the order of what
-//! they carry and lose any end of it, and time-outs at any step; the normal case, a view change, and one replica that lies.
+//! Exhaustive model checking of the PBFT core at small bounds. It runs four real replicas, with FIFO links
+//! that may lose any suffix of their messages, and timeouts at any step. It covers the normal case, a view
+//! change, and one Byzantine replica.
 //!
-//! What is not explored: checkpoints, catching up, crashes (`sim` and `tests/pbft` do). Two states of a replica are one when they differ
-//! in times and the absolute values of tickets only (`protocol::pbft::hash_state`).
+//! Checkpoints, catching up and crashes are not explored; `sim` and `tests/pbft` cover them. Two states of a
+//! replica are equal if they differ only in times and in the absolute values of tickets, which number log
+//! writes (`protocol::pbft::hash_state`).
 //!
-//! The bounds of the gate have some 100,000 states each, and take a few seconds.
-//! `QUORATE_MODEL_PBFT=views,impatient,requests,liar,lies,fast` explores other bounds, which may take hours and much memory.
+//! Each set of bounds in the gate has about 100,000 states and takes a few seconds.
+//! `QUORATE_MODEL_PBFT=views,timeouts,requests,attacker,forgeries,fast` explores other bounds, which may take
+//! hours and much memory.
 
 mod book;
 mod forgeries;
@@ -25,7 +28,7 @@ fn explore(bounds: Bounds, canary: Option<Canary>) -> Report {
     report
 }
 
-/// Bounds in the order of their fields; 0 for no liar, and for no fast path.
+/// Parses bounds in the order of their fields. 0 means no attacker, or no fast path.
 fn bounds(text: &str) -> Bounds {
     let numbers: Vec<u8> = text.split(',').map(|n| n.parse().expect("six small numbers")).collect();
     let [views, timeouts, requests, attacker, forgeries, fast] = numbers[..] else {
@@ -47,13 +50,14 @@ fn full_tier_the_normal_case_is_safe() {
     explore(bounds("0,0,1,0,0,1"), None).assert_safe(&["all execute the first request"]);
 }
 
-/// Nothing is decided before a quorum has committed to it: three rounds of letters, of which any may be late or the last.
+/// Without the fast path, a decision needs a quorum of commits. That takes three rounds of messages, any of
+/// which may be delayed or lost.
 #[test]
 fn full_tier_the_normal_case_with_commits_is_safe() {
     explore(bounds("0,0,1,0,0,0"), None).assert_safe(&["all execute the first request"]);
 }
 
-/// Node 4 says nothing at all.
+/// Node 4 sends nothing.
 #[test]
 fn a_view_change_beside_a_silent_replica_is_safe() {
     let reached = [
@@ -65,20 +69,21 @@ fn a_view_change_beside_a_silent_replica_is_safe() {
 }
 
 #[test]
-fn a_backup_that_lies_is_borne() {
+fn a_byzantine_backup_is_tolerated() {
     let text = std::env::var("QUORATE_MODEL_PBFT").unwrap_or("1,2,1,4,1,1".to_string());
     let reached = ["a later view begins with what was executed before"];
     explore(bounds(&text), None).assert_safe(&reached);
 }
 
-/// It tells one half this and the other half that; who sees both leaves its view.
+/// The primary sends conflicting proposals to the backups. A backup that sees both leaves the view.
 #[test]
-fn a_primary_that_lies_is_borne() {
+fn a_byzantine_primary_is_tolerated() {
     explore(bounds("0,0,2,1,2,1"), None)
         .assert_safe(&["a later view begins", "another request takes the first slot"]);
 }
 
-/// What a replica executed the next view rewrites, and whoever executed it accuses that view's primary, which did nothing wrong.
+/// With the bug, the next view replaces an executed value. The replica that executed it then accuses that
+/// view's primary, which is correct.
 #[test]
 fn the_model_finds_a_view_change_that_leaves_out_what_prepared() {
     let report = explore(bounds("1,2,2,4,1,1"), Some(Canary::OmitPrepared));
@@ -86,7 +91,7 @@ fn the_model_finds_a_view_change_that_leaves_out_what_prepared() {
 }
 
 #[test]
-fn the_model_finds_that_one_voice_is_believed() {
+fn the_model_finds_a_decision_that_rests_on_one_report() {
     let report = explore(bounds("0,0,2,1,4,1"), Some(Canary::OneVoiceDecides));
     assert_eq!(report.broken.map(|(property, _)| property), Some("agreement"));
 }

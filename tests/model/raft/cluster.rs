@@ -1,4 +1,5 @@
-//! Three nodes and a network that loses, delays and reorders: all that can happen within bounds.
+//! The model of three Raft nodes and a network that loses, delays and reorders messages: its states, actions
+//! and properties.
 
 use super::super::explore::{Model, Property};
 use super::node::{Effects, Mail, NODES, Node};
@@ -13,32 +14,32 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-/// How far is explored.
+/// How far the model is explored.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
     /// No node stands for election beyond this term.
     pub terms: u64,
-    /// So many commands are proposed.
+    /// The number of commands that are proposed.
     pub commands: u64,
-    /// So many crashes happen.
+    /// The number of crashes.
     pub crashes: u8,
-    /// So many heartbeats leave without being asked for.
+    /// The number of heartbeats that a timer triggers.
     pub heartbeats: u8,
-    /// So many writes take time, and may be lost by a crash; the others are durable at once.
+    /// The number of writes that take time, and that a crash may lose. The others are durable at once.
     pub slow_writes: u8,
-    /// So many nodes stand for election; the others vote.
+    /// The number of nodes that stand for election. The others only vote.
     pub candidates: u8,
-    /// A link remembers so many messages, which arrive in any order or never; when one more is sent, the oldest is lost.
+    /// The number of messages that a link holds. They arrive in any order or never, and one more pushes out
+    /// the oldest.
     pub link: usize,
 }
 
-/// The model.
 pub struct Cluster {
     pub bounds: Bounds,
     pub canary: Option<Canary>,
 }
 
-/// Something that happens. What is written in it is durable at once, unless the action is slow.
+/// A step of the model. Its writes are durable at once, unless the action is slow.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct Action {
     what: What,
@@ -55,25 +56,25 @@ enum What {
     Durable(u8),
     /// The message with this key arrives.
     Deliver(u64),
-    /// A node loses power and starts again; so many of its writes survive.
+    /// A node loses power and restarts. The second field is the number of its pending writes that survive.
     Crash(u8, usize),
 }
 
-/// A state. The sets at its end are what has been seen so far.
+/// A state of the model. The sets in its last fields record the history so far.
 #[derive(Clone)]
 pub struct State {
     pub nodes: [Arc<Node>; NODES as usize],
-    /// In the order in which it was sent; no message twice.
+    /// The messages in flight, in the order of sending and without duplicates.
     mail: Vec<Mail>,
     commands: u64,
     crashes: u8,
     heartbeats: u8,
     slow_writes: u8,
-    /// Somebody was accused of a misdeed.
+    /// Whether any node has been accused of a protocol violation.
     accused: bool,
-    /// Who has led which term.
+    /// Each term that has had a leader, with that leader.
     pub leaders: BTreeSet<(Term, NodeId)>,
-    /// What has been decided, and the term of the node that said so first.
+    /// The committed entries, each with the term of the node that first reported it as committed.
     pub decided: BTreeSet<Decided>,
 }
 
@@ -129,7 +130,7 @@ impl State {
         }
         effects.sent.into_iter().for_each(|mail| mail.post(&mut self.mail, link));
     }
-    /// Lets a node do something.
+    /// Runs `act` on a node, and records its effects.
     fn at(&mut self, node: u8, link: usize, is_slow: bool, act: impl FnOnce(&mut Node) -> Effects) {
         let at = usize::from(node);
         let was_idle = self.nodes[at].writes() == 0;
@@ -141,7 +142,7 @@ impl State {
             self.settle(at, link, effects);
         }
     }
-    /// The commands, 0 for none, and terms of a node's log.
+    /// The term and the command (0 for none) of each entry in a node's log.
     fn log(&self, node: usize) -> impl Iterator<Item = (Term, u64)> + '_ {
         let log = self.nodes[node].raft.log();
         (1..=log.last().0).map(|slot| {
@@ -185,10 +186,10 @@ impl Cluster {
             }
         }
     }
-    /// What can happen, whether slow or not.
+    /// The possible actions, regardless of whether they are slow.
     fn possible(&self, state: &State) -> Vec<What> {
         let mut possible = Vec::new();
-        // At the start all candidates are alike: whatever happens first may as well happen to the first.
+        // At the start all candidates are symmetric, so only the first needs to act.
         let is_start = state.nodes.iter().all(|node| node.raft.term() == Term::ZERO);
         for node in 0..if is_start { 1 } else { NODES } {
             let it = &state.nodes[usize::from(node)];
@@ -242,7 +243,7 @@ impl Model for Cluster {
     }
 
     fn after(&self, last: &State, action: Action) -> Option<State> {
-        // A slow action that writes nothing is no other than a quick one.
+        // A slow action that writes nothing is the same as a quick one.
         let mut state = last.clone();
         match self.canary {
             Some(bug) => canary::with(bug, || self.happen(&mut state, action)),
@@ -259,7 +260,7 @@ impl Model for Cluster {
     }
 }
 
-/// What holds in every state.
+/// The invariants, which must hold in every state.
 const PROPERTIES: &[Property<Cluster>] = &[
     ("election safety", |_, state| {
         let terms: BTreeSet<Term> = state.leaders.iter().map(|(term, _)| *term).collect();
@@ -274,7 +275,7 @@ const PROPERTIES: &[Property<Cluster>] = &[
     ("nobody is accused", |_, state| !state.accused),
 ];
 
-/// What holds in some, or the bounds are too tight to mean anything.
+/// Conditions that should hold in some state. They show that the bounds are wide enough to be meaningful.
 const SOMETIMES: &[Property<Cluster>] = &[
     ("a later leader is elected", |_, state| 1 < state.leaders.len()),
     ("a later leader decides an earlier one's entry", |_, state| {

@@ -1,9 +1,10 @@
-//! The Raft core, explored exhaustively at small bounds: the very type that nodes run, three of them, a network that loses, delays
-//! and reorders, disks that lose what is not durable, and time-outs at any step. Two states are one when they differ in times, drawn
-//! numbers and the absolute values of tickets only (`protocol::raft::hash_state`).
+//! Exhaustive model checking of the Raft core at small bounds. It runs three real cores with a network that
+//! loses, delays and reorders messages, disks that lose unsynced writes, and timeouts at any step. Two states
+//! are equal if they differ only in times, random numbers and the absolute values of tickets, which number
+//! log writes (`protocol::raft::hash_state`).
 //!
-//! `QUORATE_MODEL=terms,commands,crashes,heartbeats,slow_writes,candidates,link`
-//! explores other bounds, which may take hours.
+//! `QUORATE_MODEL=terms,commands,crashes,heartbeats,slow_writes,candidates,link` explores other bounds, which
+//! may take hours.
 
 mod cluster;
 mod node;
@@ -18,7 +19,7 @@ fn explore(bounds: Bounds, canary: Option<Canary>) -> Report {
     report
 }
 
-/// Bounds in the order of their fields.
+/// Parses bounds in the order of their fields.
 fn bounds(text: &str) -> Bounds {
     let numbers: Vec<u64> = text.split(',').map(|n| n.parse().expect("seven numbers")).collect();
     let [terms, commands, crashes, heartbeats, slow_writes, candidates, link] = numbers[..] else {
@@ -30,8 +31,8 @@ fn bounds(text: &str) -> Bounds {
     Bounds { terms, commands, crashes, heartbeats, slow_writes, candidates, link: link as usize }
 }
 
-fn is_safe(bounds: Bounds, meets_with: &[&str]) {
-    explore(bounds, None).assert_safe(meets_with);
+fn is_safe(bounds: Bounds, expected_conditions: &[&str]) {
+    explore(bounds, None).assert_safe(expected_conditions);
 }
 
 #[test]

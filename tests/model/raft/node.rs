@@ -1,4 +1,5 @@
-//! A node of the model: the real core, its disk, and what waits for the disk.
+//! A node of the model: a real Raft core, its disk, and the writes and messages that wait for the disk. A
+//! *ticket* is the sequence number of a log write.
 
 use quorate_consensus::raft::recover::Replay;
 use quorate_consensus::raft::{Mark, Options, Raft, Setup};
@@ -11,14 +12,15 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 /// Nodes have the ids 1 to 3.
 pub const NODES: u8 = 3;
 
-/// Time is abstracted: no answer may depend on who was heard when, so neither trial votes nor a leader's doubt are on.
+/// The model abstracts time, so no answer may depend on when a peer was last heard. Pre-votes and the
+/// leader's quorum check are therefore off.
 fn options() -> Options {
     Options { pre_vote: false, check_quorum: false, ..Options::default() }
 }
 
 pub type Mail = super::super::mail::Mail<Message>;
 
-/// What a restart would read, without what was overwritten.
+/// The durable state that a restart would read, without overwritten records.
 #[derive(Clone, Default)]
 struct Disk {
     term: Term,
@@ -55,20 +57,21 @@ pub struct Node {
     out: Outbox,
     disk: Disk,
     durable: Ticket,
-    /// Writes under way, oldest first: each a burst's records, and the ticket of the last.
+    /// The pending writes, oldest first. Each has the records of one turn of the event loop, and the ticket
+    /// of the last record.
     writes: Vec<(Ticket, Vec<Record>)>,
-    /// Said, and waiting for a write.
+    /// Messages that wait for a write before they may be sent.
     held: Vec<(Ticket, Mail)>,
-    /// Stands for everything above, with tickets counted from the newest durable one and without times.
+    /// A hash of everything above, without times and with tickets counted from the newest durable one.
     state_hash: u64,
 }
 
-/// What a step brings to the outside.
+/// The visible effects of a step.
 #[derive(Default)]
 pub struct Effects {
     pub sent: Vec<Mail>,
     pub decided: Vec<Entry>,
-    /// A peer was accused of a misdeed.
+    /// Whether a peer was accused of a protocol violation.
     pub accused: bool,
 }
 
@@ -76,7 +79,7 @@ impl Node {
     pub fn new(id: NodeId) -> Node {
         Node::start(id, Disk::default())
     }
-    /// A life that begins with what the disk holds.
+    /// Starts a node from the content of `disk`.
     fn start(id: NodeId, disk: Disk) -> Node {
         let setup = Setup { me: id, members: (1..=NODES).map(NodeId).collect(), options: options(), seed: 1 };
         let mut replay = Replay::new(&setup.options);
@@ -97,9 +100,9 @@ impl Node {
         self.writes.len()
     }
 
-    /// Tells the core one fact and ends the burst. Everything that is decided is applied at once.
+    /// Gives the core one input and ends its turn. Committed entries are applied at once.
     pub fn step(&mut self, input: Input<Message>) -> Effects {
-        // A clock that stands at the next deadline: any time-out may come now.
+        // The clock is set to the next deadline, so that a timeout can fire at any step.
         let now = self.raft.deadline().expect("a core always waits for something");
         let mut effects = Effects::default();
         self.raft.step(now, input, &mut self.out);
@@ -115,18 +118,18 @@ impl Node {
         self.draw();
         effects
     }
-    /// All writes under way are finished.
+    /// Makes all pending writes durable.
     pub fn finish_writes(&mut self) -> Effects {
         let last = self.writes.last().expect("something is written").0;
         std::mem::take(&mut self.writes).into_iter().for_each(|(_, records)| self.disk.write(records));
         self.durable = last;
-        // Nothing waits for anything else.
+        // All writes are durable, so every held message can be sent.
         let free = std::mem::take(&mut self.held);
         let mut effects = self.step(Input::Durable { ticket: last });
         effects.sent.extend(free.into_iter().map(|(_, mail)| mail));
         effects
     }
-    /// The node goes down and comes up again. Of its writes under way the first `kept` survive.
+    /// Crashes and restarts the node. The first `kept` pending writes survive.
     pub fn crash(&self, kept: usize) -> Node {
         let mut disk = self.disk.clone();
         self.writes.iter().take(kept).for_each(|(_, records)| disk.write(records.clone()));

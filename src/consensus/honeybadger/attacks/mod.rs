@@ -36,7 +36,6 @@ const FLOOD_FACTOR: u64 = 3;
 /// What is public about the attacked group.
 #[derive(Clone)]
 pub struct Target {
-    /// Its members.
     pub members: NodeSet,
     /// Their number, and how many may be Byzantine.
     pub quorum: Quorum,
@@ -48,16 +47,12 @@ pub struct Target {
     pub epoch_id: Arc<dyn Fn(u64) -> Digest + Send + Sync>,
 }
 
-/// A step of an epoch on its way.
+/// A message of an epoch, with its sender and receiver.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Packet {
-    /// The sender.
     pub from: NodeId,
-    /// The receiver.
     pub to: NodeId,
-    /// The epoch's number.
     pub epoch: u64,
-    /// The step.
     pub message: Message,
 }
 
@@ -107,7 +102,7 @@ impl Packet {
         Some(Packet { from, to, epoch: *epoch, message: Message::decode(payload)? })
     }
 
-    /// The message that carries it.
+    /// Encodes the packet as an outgoing message.
     pub fn encode(&self) -> Outbound {
         let step = honeybadger::Message::Step { epoch: self.epoch, payload: self.message.encode() };
         Outbound { from: self.from, to: self.to, message: step.into(), after: Default::default() }
@@ -119,7 +114,7 @@ impl Packet {
 }
 
 impl Attackers {
-    /// The `corrupted` members play all `attacks` at once. The seed selects their variants.
+    /// Makes the `corrupted` members run all `attacks` at once. The seed selects the attacks' variants.
     pub fn new(seed: u64, target: Target, corrupted: NodeSet, attacks: &[Attack]) -> Attackers {
         assert!(corrupted.len() <= target.quorum.f());
         let (prng, attacks, forged) = (Prng::from_seed(seed), attacks.to_vec(), SortedMap::new());
@@ -148,12 +143,14 @@ impl Attackers {
         self.corrupted
     }
 
-    /// Ends the attacks that keep starting new epochs, so that the group can come to rest. The others go on.
+    /// Ends the attacks that keep starting new epochs, so that the group can become idle. The other attacks
+    /// continue.
     pub fn calm(&mut self) {
         self.is_calm = true;
     }
 
-    /// A Byzantine member's replica wants to send `send`. What it sends instead goes to `out`.
+    /// Intercepts `send`, a message of a Byzantine member's replica, and appends to `out` the messages that
+    /// are sent instead.
     pub fn instead(&mut self, mut send: Outbound, out: &mut Vec<Outbound>) {
         if self.attacks.contains(&Attack::Silent) {
             return;
@@ -176,7 +173,7 @@ impl Attackers {
         }
     }
 
-    /// The same for a step of an epoch.
+    /// Like `instead`, for a decoded message of an epoch.
     pub fn mutate(&mut self, packet: Packet, out: &mut Vec<Packet>) {
         let mut packets = vec![packet];
         for at in 0..self.attacks.len() {
@@ -209,7 +206,7 @@ impl Attackers {
         Prng::from_seed(self.seed ^ epoch.rotate_left(32) ^ u64::from(u32::from_le_bytes(subject)))
     }
 
-    /// Some members get another proposal and the opposite votes, and some get both versions.
+    /// Sends some members another proposal and the opposite votes, and sends some members both versions.
     fn equivocate(&mut self, packet: Packet, out: &mut Vec<Packet>) {
         let other = match packet.message.content {
             Content::Vote(round, vote) => Some(packet.with(Content::Vote(round, opposite(vote)))),
@@ -223,7 +220,8 @@ impl Attackers {
         }
     }
 
-    /// A member combines the first `f + 1` shares, so an invalid one does harm only if it is early.
+    /// Sends invalid shares ahead of time. A member combines the first `f + 1` shares, so an invalid one does
+    /// harm only if it arrives early.
     fn send_bad_shares(&self, packet: Packet, out: &mut Vec<Packet>) {
         let content = match packet.message.content {
             Content::Decrypt(share) => Content::Decrypt(share.negated()),

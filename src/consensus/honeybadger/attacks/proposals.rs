@@ -1,4 +1,5 @@
-//! Forged proposals, which a Byzantine proposer broadcasts in place of its replica's.
+//! Fault injection for tests: forged proposals, which a Byzantine proposer broadcasts in place of its
+//! replica's real one.
 
 use super::{Attackers, Packet};
 use crate::bft::Attack;
@@ -6,11 +7,12 @@ use crate::honeybadger::epoch::label;
 use crate::honeybadger::{Content, Proposal, Shard, erasure};
 use quorate_core::base::{NodeId, Stamp};
 
-/// The oldest forgery is forgotten beyond this many. It can be made again.
+/// The most forged proposals that are cached. The oldest is dropped first, and can be made again.
 const FORGED_MAX: usize = 64;
 
 impl Attackers {
-    /// The same step for the forged proposal. `None` unless the packet is a step in the broadcast of its sender's proposal.
+    /// Returns the step that corresponds to `packet` in the broadcast of the forged proposal. `None` unless
+    /// the packet belongs to the broadcast of its sender's own proposal.
     pub(super) fn forge(&mut self, attack: Attack, packet: &Packet) -> Option<Packet> {
         let Packet { from, to, epoch, message } = packet;
         let is_broadcast =

@@ -1,11 +1,15 @@
-//! Changes of members and keys.
+//! Changes the members and keys of a HoneyBadgerBFT group.
 //!
-//! 1. The operator signs a request with the next membership and its threshold keys. It becomes the last entry of an epoch, the *boundary*.
-//! 2. Each member stops there and writes a snapshot. Once that is durable, it signs the state and the next membership (a *succession*).
-//! 3. A quorum of successions is the epoch certificate, and only that lets a replica enter the next membership. At least `f + 1` correct
-//!    replicas then hold the snapshot that new members start from, whatever crashes later.
+//! 1. The operator signs a request with the next membership and its threshold keys. It becomes the last entry
+//!    of an epoch, the *boundary*.
+//! 2. Each member stops there, which makes it *fenced*, and writes a snapshot. Once that is durable, it signs
+//!    the state and the next membership in an *epoch vote*.
+//! 3. A quorum of epoch votes is the epoch certificate, and only that lets a replica enter the next
+//!    membership. At least `f + 1` correct replicas then hold the snapshot that new members start from,
+//!    whatever crashes later.
 //!
-//! Epochs that had begun after the boundary are abandoned. All replicas abandon the same ones, because entries are committed in order.
+//! Epochs that had begun after the boundary are abandoned. All replicas abandon the same ones, because
+//! entries are committed in order.
 
 use super::message::{Message, Note};
 use super::{Checkpointer, Event};
@@ -25,12 +29,13 @@ use quorate_core::wire::{Batch, Entry};
 /// The window and the checkpoint interval that a request must name. With these it takes effect at its own slot.
 pub(super) const PACE: (u64, u64) = (0, 1);
 
-/// The term of the last entry before a membership. A new member must know it without that entry, because it is part of the snapshot.
+/// Returns the term of the last entry before a membership. It is part of the snapshot, so a new member must
+/// be able to compute it without that entry.
 pub(super) fn boundary_term(membership_epoch: u64) -> Term {
     Term(first_epoch(membership_epoch) - 1)
 }
 
-/// The membership that a replica has entered, and its way to the next one.
+/// The membership that a replica has entered, and the progress of the change to the next one.
 #[derive(Clone)]
 pub(super) struct Reconfiguration {
     current: Membership,
@@ -42,7 +47,8 @@ pub(super) struct Reconfiguration {
     is_initial: bool,
     keys: Keyring,
     dealt: Option<DealtKeys>,
-    /// What the committed entries say. Its epoch is below that of `current` while the replica lags, and above while it is fenced.
+    /// The membership according to the committed entries. Its epoch is below that of `current` while the
+    /// replica lags, and above while it is fenced.
     pub state: Members,
     /// This replica's state at the newest boundary that it has passed.
     own_boundary: Option<Vote>,
@@ -51,7 +57,8 @@ pub(super) struct Reconfiguration {
 }
 
 impl Reconfiguration {
-    /// In the membership of `entered`. `keys` holds this node's own signing keys.
+    /// Creates the state for the membership that `entered` certifies. `keys` holds this node's own signing
+    /// keys.
     pub fn new(
         me: NodeId,
         entered: EpochCertificate,
@@ -88,14 +95,14 @@ impl Checkpointer {
     pub fn membership(&self) -> &Membership {
         &self.members.current
     }
-    /// The same with the state that it began with, as `ProtocolExt::membership` reports it.
+    /// Returns the membership with the state that it began with, as `ProtocolExt::membership` reports it.
     pub fn entered(&self) -> Option<(&Membership, Vote)> {
         (!self.members.is_initial).then_some((&self.members.current, self.members.base))
     }
     pub fn quorum(&self) -> Quorum {
         quorum_of(self.membership())
     }
-    /// The signing keys of its members, its native clients and its operator.
+    /// The signing keys of the current members, native clients and operator.
     pub fn keys(&self) -> &Keyring {
         &self.members.keys
     }
@@ -123,7 +130,8 @@ impl Checkpointer {
         self.members.keys = self.members.keys.clone().with_spare(key);
     }
 
-    /// Why an operator's batch cannot end the current membership. All its members reach the same verdict before the boundary.
+    /// Checks whether an operator's request may end the current membership. All members reach the same
+    /// verdict before the boundary.
     pub fn validate_reconfig(&self, batch: &Batch) -> Result<(), ReconfigError> {
         let (current, epoch) = (self.membership(), self.membership().epoch);
         if !self.is_member() {
@@ -149,7 +157,8 @@ impl Checkpointer {
         self.compare_base(out);
     }
 
-    /// The certificate makes the snapshot at the boundary stable.
+    /// Compares this replica's state at the boundary with the certified one. If they match, the snapshot
+    /// there is stable.
     fn compare_base(&mut self, out: &mut Outbox) {
         let base = self.members.base;
         match self.members.own_boundary.filter(|own| own.slot == base.slot) {
@@ -159,8 +168,8 @@ impl Checkpointer {
         }
     }
 
-    /// Signs this replica's succession when it is due, and enters the next membership once a quorum agrees.
-    pub(super) fn succeed(&mut self, out: &mut Outbox) {
+    /// Signs this replica's epoch vote when it is due, and enters the next membership once a quorum agrees.
+    pub(super) fn advance_reconfiguration(&mut self, out: &mut Outbox) {
         let is_next = |(_, next): &&(Slot, Membership)| next.epoch == self.membership().epoch + 1;
         let Some((boundary, next)) = self.coming().filter(is_next).cloned() else { return };
         let is_due =
@@ -199,7 +208,8 @@ impl Checkpointer {
             return out.fault(from, FaultKind::BadSignature);
         }
         self.enter(certificate, out);
-        // The sender may have more, and need not be a member of the one that was entered.
+        // The sender may have further certificates, and need not belong to the membership that was just
+        // entered.
         self.help(from);
     }
 

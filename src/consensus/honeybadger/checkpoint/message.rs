@@ -1,20 +1,20 @@
-//! The bodies of `Checkpointing` messages and records. All integers are little endian.
+//! The bodies of HoneyBadgerBFT's `Checkpointing` messages and records. All integers are little endian.
 //!
 //! ```text
 //! message     1 · membership epoch u64 · slot u64
 //!           | 2 · checkpoint · signature 64
 //!           | 3 · stable
-//!           | 4 · succession
+//!           | 4 · epoch vote
 //!           | 5 · epoch certificate
 //!           | 6 · slot u64 · offset u64 · round u64 · ranges
-//!           | 7 · round u64 · slot u64 · stamp u64 · offset u64 · total u64 · bytes
+//!           | 7 · round u64 · slot u64 · timestamp u64 · offset u64 · total u64 · bytes
 //!           | 8 · stable, in a post-quantum cluster
 //! record      3 or 8 · stable  |  5 · epoch certificate
 //! checkpoint  term u64 · slot u64 · digest 32
-//! stable      checkpoint · (node u8 · signature 64)...      (nodes rise)
+//! stable      checkpoint · (node u8 · signature 64)...      (nodes ascending)
 //! ```
 //!
-//! In a post-quantum cluster, a cosignature follows each signature and each succession.
+//! In a post-quantum cluster, a cosignature follows each signature and each epoch vote.
 
 use crate::bft::{Chunk, ChunkRequest, EpochCertificate, SignedEpochVote, TransferMessages, Vote};
 use bytes::{BufMut, Bytes};
@@ -51,12 +51,12 @@ pub(super) enum Note {
     Certificate(EpochCertificate),
 }
 
-/// How far the sender is. The receiver answers with what the sender lacks.
+/// The sender's progress. The receiver answers with what the sender lacks.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Status {
-    /// The epoch of the membership that it has entered.
+    /// The number of the membership that the sender has entered.
     pub membership: u64,
-    /// Its last committed slot.
+    /// The sender's last committed slot.
     pub slot: Slot,
 }
 
@@ -79,7 +79,7 @@ pub(crate) fn certificate_request(membership: u64) -> wire::Message {
     Message::Status(Status { membership, slot: Slot::ZERO }).into()
 }
 
-/// The certificate in a replica's answer to that request.
+/// Extracts the certificate from a replica's answer to `certificate_request`.
 pub(crate) fn certificate_in(message: &wire::Message) -> Option<EpochCertificate> {
     let wire::Message::HoneyBadger(honeybadger::Message::Checkpointing { body }) = message else {
         return None;
@@ -173,7 +173,7 @@ impl Note {
 }
 
 impl Checkpoint {
-    /// What a member signs.
+    /// Returns the digest that a member signs.
     pub fn signed(&self, group: GroupId) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new_derive_key("quorate v1 honeybadger checkpoint");
         *hasher.update(&group.0.to_le_bytes()).update(&self.encode()).finalize().as_bytes()

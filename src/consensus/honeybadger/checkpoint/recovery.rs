@@ -14,14 +14,15 @@ use quorate_core::wire::{Record, honeybadger};
 #[derive(Default)]
 pub(crate) struct Replay {
     compacted: Slot,
-    /// The last two proofs. The snapshot of the newer one may be damaged.
+    /// The last two stable checkpoints with their signatures. Two are kept because the snapshot of the newer
+    /// one may be damaged.
     proofs: [Option<Stable>; 2],
     certificates: Certificates,
     is_unreadable: bool,
 }
 
 impl Replay {
-    /// Takes any record of the group, in the order of writing.
+    /// Replays any record of the group, in the order of writing.
     pub fn record(&mut self, record: &Record) {
         match record {
             Record::Compaction { slot, .. } => self.compacted = self.compacted.max(*slot),

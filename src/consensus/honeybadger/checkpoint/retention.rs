@@ -1,4 +1,5 @@
-//! Decides when the entries below the floor leave the log.
+//! Decides when the entries below the newest stable snapshot are deleted from the log. They are kept for a
+//! while if a lagging peer is fetching them.
 
 use super::Checkpointer;
 use crate::bft::{self, trail::Trail};
@@ -16,13 +17,14 @@ pub(super) struct Retention {
     pub trail: Trail,
     /// The first unfinished epoch of each peer that is catching up, and when it asked for entries.
     lagging: SortedMap<NodeId, (u64, Instant)>,
-    /// Nothing is kept up to this slot, because the log may have a gap there or a membership has ended.
+    /// No entries up to this slot are kept for peers, because the log may have a gap there or a membership
+    /// has ended.
     pub useless: Slot,
     log_space: LogSpace,
 }
 
 impl Retention {
-    /// When a silent peer stops holding the log.
+    /// Returns when the log is no longer kept for a silent peer.
     pub fn deadline(&self) -> Option<Instant> {
         self.trail
             .snapshots
@@ -32,12 +34,12 @@ impl Retention {
 }
 
 impl Checkpointer {
-    /// A member has asked for entries.
+    /// Keeps the log for a member that has asked for entries.
     pub fn retain_for(&mut self, now: Instant, peer: NodeId) {
         self.retention.lagging.entry(peer).or_default().1 = now;
     }
 
-    /// A member has finished the epochs below `next`.
+    /// Records that a member has finished the epochs below `next`.
     pub fn note_progress(&mut self, peer: NodeId, next: u64) {
         if self.position.next_epoch <= next {
             self.retention.lagging.remove(&peer);

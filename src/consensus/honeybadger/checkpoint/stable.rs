@@ -12,31 +12,32 @@ use quorate_core::base::{Digest, NodeId, Slot, SortedMap, Term};
 use quorate_core::crypto::HybridSignature;
 use quorate_core::wire::honeybadger::membership_epoch;
 
-/// The newest signatures that are kept of each member.
+/// The most signatures that are kept of each member. The newest ones stay.
 const SIGNATURES_MAX: usize = 32;
-/// The newest requested snapshots that are tracked. The store skips a request while it writes an earlier snapshot.
+/// The most requested snapshots that are tracked. The store skips a request while it writes an earlier
+/// snapshot.
 const SNAPSHOTS_MAX: usize = 16;
 
 /// This replica's checkpoints and snapshots, and the signatures of all members.
 #[derive(Clone, Default)]
 pub(super) struct Checkpoints {
-    /// The digests that the store owes, with the terms of their slots.
+    /// The slots whose digests were requested from the store, with their terms.
     requested: SortedMap<Slot, Term>,
     /// A snapshot from before the restart that is not known to be stable. Its digest has yet to be requested.
     restored: Option<Slot>,
-    /// Verified signatures of the current membership above the floor, including this replica's.
+    /// Verified signatures of the current membership above `compacted`, including this replica's.
     signed: SortedMap<NodeId, SortedMap<Slot, (Checkpoint, HybridSignature)>>,
-    /// The requested snapshots above the floor.
+    /// The requested snapshots above `compacted`.
     snapshots: SortedMap<Slot, Snapshot>,
     /// The newest slot at which this replica's state is known to be correct.
     stable: Slot,
     /// The newest durable snapshot.
     pub snapshot: Slot,
     pub spacing: Spacing,
-    /// The slot of the last `Event::Compact`. Invariant: `floor <= announced`.
+    /// The slot of the last `Event::Compact`. Invariant: `compacted <= announced`.
     announced: Slot,
     pub compacted: Slot,
-    /// The proof of the snapshot at the floor, unless an epoch certificate proves it.
+    /// The proof of the snapshot at `compacted`, unless an epoch certificate proves it.
     pub proof: Option<Stable>,
 }
 
@@ -49,7 +50,7 @@ struct Snapshot {
 }
 
 impl Checkpoints {
-    /// After a restart from the snapshot at `slot`.
+    /// Creates the state after a restart from the snapshot at `slot`.
     pub fn new((slot, term): (Slot, Term), compacted: Slot, proof: Option<Stable>) -> Checkpoints {
         let mut new = Checkpoints {
             stable: compacted,
@@ -83,7 +84,8 @@ impl Checkpoints {
         }
     }
 
-    /// The node keeps two snapshots, and one of them must be stable, or peers could get none.
+    /// Whether another snapshot may be taken. The node keeps two snapshots, and one of them must be stable,
+    /// or peers could fetch none.
     pub fn may_snapshot(&self) -> bool {
         self.snapshots.last_key_value().is_none_or(|(slot, _)| *slot <= self.stable)
     }
@@ -95,7 +97,8 @@ impl Checkpoints {
         }
     }
 
-    /// This replica's state at `slot` is correct. `proof` is `None` if an epoch certificate says so.
+    /// Records that this replica's state at `slot` is correct. `proof` is `None` if an epoch certificate
+    /// proves it.
     pub fn stabilize(&mut self, slot: Slot, proof: Option<Stable>) {
         self.stable = self.stable.max(slot);
         if let Some(snapshot) = self.snapshots.get_mut(&slot) {
@@ -103,7 +106,7 @@ impl Checkpoints {
         }
     }
 
-    /// A transferred snapshot is durable. The store computes no digests of earlier slots.
+    /// Records that a transferred snapshot is durable. The store computes no digests of earlier slots.
     pub fn installed(&mut self, slot: Slot, term: Term) {
         (self.requested, self.restored) = (SortedMap::new(), None);
         self.track(slot, term);
@@ -111,10 +114,12 @@ impl Checkpoints {
         self.stable = self.stable.max(slot);
     }
 
-    /// The slot and term up to which the log can be compacted, once for each.
+    /// Returns the slot and term up to which the log can now be compacted. It returns each such slot only
+    /// once.
     ///
-    /// It need not be the newest snapshot. The one at a boundary becomes stable only when lagging members have caught up, and the node has
-    /// deleted the snapshot at the old floor by then. They need the one in between.
+    /// That need not be the newest snapshot. The snapshot at the end of a membership becomes stable only when
+    /// lagging members have caught up. By then the node has deleted the snapshot at the old compaction point,
+    /// so those members need the one in between.
     pub fn next_compaction(&mut self) -> Option<(Slot, Term)> {
         let mut newer = self.snapshots.range(self.announced.next()..);
         let (slot, snapshot) = newer.rfind(|(_, snapshot)| snapshot.is_stable && snapshot.is_durable)?;
@@ -122,7 +127,7 @@ impl Checkpoints {
         Some((*slot, snapshot.term))
     }
 
-    /// Moves the floor to the last result of `next_compaction`.
+    /// Moves the compaction point to the last result of `next_compaction`.
     pub fn advance_compaction(&mut self) -> Option<(Slot, Term)> {
         let Snapshot { term, proof, .. } = self.snapshots.remove(&self.announced)?;
         (self.compacted, self.proof) = (self.announced, proof);
@@ -131,7 +136,7 @@ impl Checkpoints {
         Some((self.compacted, term))
     }
 
-    /// Another membership begins.
+    /// Discards all signatures when a new membership begins.
     pub fn forget_signatures(&mut self) {
         self.signed.clear();
     }
@@ -169,7 +174,8 @@ impl Checkpoints {
 }
 
 impl Checkpointer {
-    /// Signatures are not logged, so a replica computes the digest of its snapshot again, before the store applies anything.
+    /// Requests the digest of the snapshot that the replica has restarted from, before the store applies
+    /// anything. That is needed because signatures are not logged.
     pub(super) fn digest_restored(&mut self, out: &mut Outbox) {
         if let Some(slot) = self.checkpoints.restored.take() {
             self.checkpoints.request(slot, Term(self.position.next_epoch - 1), false, out);

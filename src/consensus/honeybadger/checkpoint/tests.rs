@@ -1,4 +1,4 @@
-//! Several checkpointers with simulated stores. The test decides the entries.
+//! Tests of several checkpointers with simulated stores. The test decides the entries.
 
 use super::message::{Checkpoint, Stable, Status};
 use super::*;
@@ -101,7 +101,7 @@ impl Replica {
         Ok(Replica { core, out, disk, applied, writing, events, is_cut_off, has_slow_disk, is_corrupt })
     }
 
-    /// Plays the core and the node for one turn.
+    /// Runs one turn, and does the work of the core and of the node.
     fn turn(&mut self, now: Instant) {
         self.core.settle(now, &mut self.out);
         while let Some(event) = self.core.next_event() {
@@ -147,7 +147,7 @@ impl Replica {
         inputs
     }
 
-    /// A snapshot travels as one piece: its digest, its term and its members.
+    /// Simulates state transfer. A snapshot travels as one chunk: its digest, its term and its members.
     fn transfer(&mut self) -> Vec<Input<()>> {
         let (SnapshotId { slot, term, stamp, .. }, members) = self.disk.snapshot.clone();
         let digest = if self.is_corrupt { Digest([1; 32]) } else { state_at(slot) };
@@ -386,7 +386,7 @@ fn a_membership_begins_once_a_quorum_has_the_snapshot_and_a_new_member_downloads
     group.decide(ALL, Some(&request(second_members(), OPERATOR_KEY)));
     assert_eq!(group.memberships(), [0; 4]);
     assert!(group.at(1).core.is_fenced() && group.at(1).events.is_empty());
-    // The successions that were sent so far are lost with the restart.
+    // The epoch votes that were sent so far are lost with the restart.
     group.restart(1);
     group.at(2).has_slow_disk = false;
     group.run(20);
@@ -475,7 +475,7 @@ fn a_request_needs_the_operators_signature_and_keys_for_its_own_members() {
 }
 
 #[test]
-fn messages_keep_their_encoding_and_no_cut_is_misread() {
+fn messages_keep_their_encoding_and_no_truncation_is_misread() {
     let (vote, signature) = (Vote { slot: Slot(9), digest: Digest([7; 32]) }, Signature([5; 64]));
     let (checkpoint, signatures) = (Checkpoint { term: Term(3), state: vote }, vec![(NodeId(2), signature)]);
     let body = Body::new(vec![1, 0, 0, 0].into());

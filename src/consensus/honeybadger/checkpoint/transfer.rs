@@ -1,8 +1,10 @@
-//! How a lagging replica learns what it lacks, and gets a certified state.
+//! Lets a lagging HoneyBadgerBFT replica learn what it lacks, and download a certified state.
 //!
-//! A replica sends its [`Status`] when it starts, enters a membership, or may have lost messages to a peer. A peer in a later membership
-//! answers with epoch certificates. A peer in the same one offers the snapshot at its floor. The replica downloads an offered state if its
-//! committed slot stands still below it.
+//! A replica sends its [`Status`] when it starts, enters a membership, or may have lost messages to a peer. A
+//! peer in a later membership answers with epoch certificates. A peer in the same membership offers the
+//! snapshot up to which it has compacted its log. The replica downloads an offered state if its committed
+//! slot stays below it without advancing. A replica is *fenced* while it waits at the end of a membership for
+//! the certificate of the next.
 
 use super::members::boundary_term;
 use super::message::{Message, Stable, Status};
@@ -17,16 +19,19 @@ use std::time::Duration;
 
 /// How often requests are repeated while the replica lags or is fenced.
 const RETRY_EVERY: Duration = Duration::from_millis(250);
-/// How long the committed slot stands still before a download begins, and how long a source may be silent at first.
+/// How long the committed slot must stand still before a download begins. It is also the initial timeout for
+/// a silent source.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The second time doubles whenever `f + 1` sources have timed out, so that no network is too slow. This ends at 18 hours.
+/// The timeout for a source doubles whenever `f + 1` sources have timed out, so that no network is too slow.
+/// With this many doublings it reaches 18 hours.
 const DOUBLINGS_MAX: usize = 16;
-/// The least time between two rounds of answers. A short status must not buy unlimited certificates.
+/// The least time between two rounds of answers, so that short statuses cannot trigger an unlimited number of
+/// certificates.
 const ANSWER_PAUSE: Duration = Duration::from_millis(50);
 /// Marks the jobs of state transfer. The core numbers its own from zero.
 const JOB_BIT: u64 = 1 << 63;
 
-/// What a replica owes its peers, and the transfers in progress.
+/// The answers that a replica still has to send to its peers, and the transfers in progress.
 #[derive(Clone, Default)]
 pub(super) struct Transfer {
     pub download: Download<Message>,
@@ -40,12 +45,12 @@ pub(super) struct Transfer {
     statuses: SortedMap<NodeId, Status>,
     /// The peers that are to get this replica's status.
     to_inform: NodeSet,
-    /// The peers that are to get its signatures and its offer.
+    /// The peers that are to get this replica's signatures and its offer of a snapshot.
     to_help: NodeSet,
     answer_at: Instant,
-    /// Runs while the replica lags or is fenced.
+    /// The time of the next retry. It is set while the replica lags or is fenced.
     retry_at: Option<Instant>,
-    /// While it runs: the committed slot, and since when that has stood still.
+    /// While `retry_at` is set: the committed slot, and since when it has not advanced.
     progress: (Slot, Instant),
 }
 
@@ -62,7 +67,7 @@ impl Transfer {
     pub fn proof_of(&self, slot: Slot) -> Option<&Stable> {
         self.offers.values().find(|stable| stable.checkpoint.state.slot == slot)
     }
-    /// Another membership begins. Its first state is newer than all that were offered.
+    /// Discards all offers when a new membership begins, whose first state is newer than all of them.
     pub fn forget_offers(&mut self) {
         self.offers.clear();
         self.download.finish();
@@ -73,7 +78,8 @@ impl Transfer {
 }
 
 impl Checkpointer {
-    /// A peer may lack something: it speaks of an older membership or of compacted entries, or messages to it were lost.
+    /// Schedules this replica's status, signatures and offer for a peer that may lack something: it has named
+    /// an older membership or compacted entries, or messages to it were lost.
     pub fn help(&mut self, peer: NodeId) {
         if !is_client(peer) && peer != self.me {
             self.transfer.to_inform.insert(peer);
@@ -81,7 +87,7 @@ impl Checkpointer {
         }
     }
 
-    /// This replica may lack something. It sends all members its status.
+    /// Schedules this replica's status for all members, because it may lack something.
     pub fn ask(&mut self) {
         self.transfer.to_inform = self.transfer.to_inform.or(self.members.nodes);
         self.transfer.to_inform.remove(self.me);
@@ -208,7 +214,8 @@ impl Checkpointer {
         self.transfer.download.poisoned(now, slot, &offers, out);
     }
 
-    /// The node has verified the state against a certified digest, and `term` is the one that was certified with it.
+    /// Continues from an installed state. The node has verified it against a certified digest, and `term` was
+    /// certified with it.
     pub(super) fn installed(&mut self, (slot, term, stamp): (Slot, Term, Stamp), meta: SnapshotMeta) {
         if slot <= self.position.slot {
             return;

@@ -1,8 +1,10 @@
-//! How a replica becomes the leader: a pre-vote, then phase 1 for all undecided slots. Also the timer of a replica that does not lead.
+//! Leader election in Multi-Paxos: a pre-vote, then phase 1 for all undecided slots. This file also has the
+//! timer of a replica that does not lead.
 //!
-//! Any voter can lead, however short its log. It fetches the values that a promising acceptor knows to be chosen, and proposes the others
-//! again. The pre-vote keeps a replica that was cut off from deposing a live leader. Its answers can be old, so an acceptor that hears
-//! a leader also ignores phase 1.
+//! Any voter can lead, however short its log. It fetches the values that a promising acceptor knows to be
+//! chosen, and proposes the others again. The pre-vote keeps a replica that was cut off from deposing a live
+//! leader. Answers to a pre-vote can be outdated, so an acceptor that hears from a leader also ignores phase
+//! 1.
 
 use super::super::proposer::is_majority;
 use super::leader::Leader;
@@ -18,16 +20,18 @@ use std::time::Duration;
 /// Phase 1 in progress.
 #[derive(Clone, Debug)]
 pub(super) struct Candidacy {
-    /// When it last told the voters whose promises are complete that it is still reading those of others.
+    /// When the candidate last reminded the voters whose promises are complete that it is still reading those
+    /// of others.
     reminded: quorate_core::base::Instant,
     pub proposer: Proposer,
-    /// The epoch in which it began. In a later one, a position may have another holder.
+    /// The membership epoch in which phase 1 began. In a later epoch, a node id may belong to another node.
     epoch: u64,
     /// The acceptors whose reports are incomplete, each with the slot from which it was asked.
     asked: SortedMap<NodeId, Slot>,
-    /// The highest commit index of an acceptor that has promised. It reports no values up to there.
+    /// The highest commit index of an acceptor that has promised. That acceptor reports no values up to
+    /// there.
     needed: Slot,
-    /// The last leader has asked for it.
+    /// Whether the previous leader has asked this replica to take over.
     is_handed_over: bool,
 }
 
@@ -54,11 +58,11 @@ impl MultiPaxos {
     }
     pub(super) fn restart_timer(&mut self) {
         let now = self.replica.now;
-        self.timer = now.after((self.timeout + self.reluctance()) * self.pacing.factor(now));
+        self.timer = now.after((self.timeout + self.campaign_delay()) * self.pacing.factor(now));
         (self.is_stopped, self.pacing.is_deferred) = (false, false);
     }
-    /// The head start that a replica gives the others if it would not keep leadership.
-    fn reluctance(&self) -> Duration {
+    /// Returns the extra delay before this replica campaigns, if it would not keep leadership.
+    fn campaign_delay(&self) -> Duration {
         if self.is_eligible { Duration::ZERO } else { self.replica.options.election_max }
     }
     /// Sets the timer for a first campaign, which an idle group spreads out and leaves to its preferred leader.
@@ -72,16 +76,17 @@ impl MultiPaxos {
             _ => Preference::Nobody,
         };
         let delay = self.pacing.defer(preference, self.timeout, &replica.options, &mut replica.prng);
-        (self.timer, self.is_stopped) = (self.replica.now.after(delay + self.reluctance()), false);
+        (self.timer, self.is_stopped) = (self.replica.now.after(delay + self.campaign_delay()), false);
     }
-    /// Doubles the timeout. Without `Input::Links`, a node has one group and no flood of elections to fear.
+    /// Doubles the timeout. A node that sends no `Input::Links` has only one group, so it cannot be flooded
+    /// by elections and needs no back-off.
     fn back_off(&mut self) {
         if self.replica.linked.is_some() {
             self.pacing.back_off(self.replica.now, &self.replica.options);
         }
     }
 
-    /// A client's request waits, so the timers must run.
+    /// Makes sure that the timers run, because a client's request waits.
     pub(super) fn note_request(&mut self, out: &mut Outbox) {
         self.replica.note_request();
         if self.leading().is_none() {
@@ -138,7 +143,8 @@ impl MultiPaxos {
         !self.may_campaign() || !self.replica.has_linked_majority() || self.informant.is_some()
     }
 
-    /// A replica that has given up may learn of other voters while it catches up, and be the only one that can lead.
+    /// Restarts the election timer if campaigning is no longer futile. A replica that has given up may learn
+    /// of other voters while it catches up, and be the only one that can lead.
     pub(super) fn resume_campaign(&mut self) {
         if self.is_stopped && self.leader.is_none() && !self.is_campaign_futile() {
             self.schedule_election();
@@ -182,7 +188,7 @@ impl MultiPaxos {
         replica.is_member() && replica.voters().contains(replica.me) && !replica.is_draining
     }
 
-    /// Whether this replica leads, or has recently heard a leader.
+    /// Whether this replica leads, or has recently heard from a leader.
     fn has_live_leader(&self) -> bool {
         let replica = &self.replica;
         let is_recent = self.is_stopped || replica.now.since(self.heard) < replica.options.election_min;
@@ -269,7 +275,7 @@ impl MultiPaxos {
         self.role = Role::Candidate(Box::new(candidacy));
     }
 
-    /// Promises `ballot` and gives way to its proposer, or rejects it. Returns which.
+    /// Promises `ballot` and gives way to its proposer, or rejects it. Returns whether it has promised.
     pub(super) fn obey(&mut self, from: NodeId, ballot: Ballot, out: &mut Outbox) -> bool {
         let promised = self.replica.acceptor.promised();
         if ballot < promised {
@@ -333,7 +339,8 @@ impl MultiPaxos {
         self.restart_timer();
     }
 
-    /// Ends a candidate's burst. It leads once a majority has promised and it has every value that they know to be chosen.
+    /// Ends a candidate's turn. The candidate becomes the leader once a majority has promised and it has
+    /// every value that they know to be chosen.
     pub(super) fn review_candidacy(&mut self, out: &mut Outbox) {
         let (Role::Candidate(candidacy), replica) = (&self.role, &self.replica) else { return };
         if (candidacy.epoch, candidacy.proposer.voters()) != (replica.roles.current().epoch, replica.voters())

@@ -1,4 +1,5 @@
-//! What a replica does with a leader's messages: it accepts values in any order, and learns them from the leader's commit index.
+//! The follower role of Multi-Paxos: accepts the leader's values in any order, and learns which are chosen
+//! from the leader's commit index.
 
 use super::MultiPaxos;
 use crate::Outbox;
@@ -7,7 +8,7 @@ use quorate_core::wire::Entry;
 use quorate_core::wire::paxos::{Ballot, Kind};
 
 impl MultiPaxos {
-    /// Takes a message that only a leader sends.
+    /// Handles a message that only a leader sends.
     pub(super) fn on_leader(
         &mut self,
         from: NodeId,
@@ -54,7 +55,7 @@ impl MultiPaxos {
         }
     }
 
-    /// Accepts one value. The acceptances of a burst are reported as ranges.
+    /// Accepts one value. The acceptances of one turn are reported as ranges of slots.
     fn accept(&mut self, from: NodeId, ballot: Ballot, entry: Entry, out: &mut Outbox) {
         let slot = entry.slot;
         if !self.replica.has_space_for(&entry) {
@@ -75,7 +76,8 @@ impl MultiPaxos {
         }
     }
 
-    /// A value of another ballot may not be the chosen one. The learner stops there, and fetches the slot.
+    /// Commits accepted values up to the leader's commit index. A value accepted in another ballot may not be
+    /// the chosen one, so the learner stops there and fetches the slot.
     fn learn_from_leader(&mut self, out: &mut Outbox) {
         let (ballot, commit) = self.chosen;
         while let Some(accepted) = self.replica.next_accepted()
@@ -85,7 +87,7 @@ impl MultiPaxos {
         }
     }
 
-    /// Ends the burst of a replica that does not lead.
+    /// Ends the turn of a replica that does not lead.
     pub(super) fn settle_follower(&mut self, out: &mut Outbox) {
         self.report_accepted(out);
         self.learn_from_leader(out);

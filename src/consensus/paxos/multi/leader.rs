@@ -1,9 +1,11 @@
-//! [`Leader`]: phase 2 for many slots at once, heartbeats, and reads.
+//! The leader role of Multi-Paxos ([`Leader`]): phase 2 for many slots at once, heartbeats, and reads.
 //!
-//! Proposals stream to each follower within a window. With each heartbeat, a probe follows those that are unanswered; its reply shows which
-//! were lost. Only open proposals are sent again, because a follower fetches chosen values itself.
+//! Proposals stream to each follower within a window. While some are unanswered, a probe accompanies each
+//! heartbeat, and its reply shows which proposals were lost. Only open proposals are sent again, because a
+//! follower fetches chosen values itself.
 //!
-//! The leader answers a read with its commit index once its first no-op is chosen and a majority has answered a later heartbeat.
+//! The leader answers a read with its commit index once its first no-op is chosen and a majority has answered
+//! a later heartbeat.
 
 use super::super::entry_of;
 use super::super::members::is_change;
@@ -27,7 +29,7 @@ pub(super) struct Follower {
     pub id: NodeId,
     /// The next slot to send.
     next: Slot,
-    /// It has a chosen value or the leader's proposal in every slot up to here.
+    /// The follower has a chosen value or the leader's proposal in every slot up to this one.
     pub matched: Slot,
     /// The last slot and the size of each unanswered `Accept`.
     in_flight: VecDeque<(Slot, usize)>,
@@ -35,7 +37,7 @@ pub(super) struct Follower {
     bytes: usize,
     /// The id of the unanswered probe, and `next` when it was first sent.
     probe: Option<(u64, Slot)>,
-    /// The commit index that it was sent last, and the one that it is waiting for.
+    /// The last commit index sent to the follower, and the commit index that the follower is waiting for.
     commit_sent: Slot,
     wanted: Slot,
     pub heard: Instant,
@@ -52,9 +54,9 @@ pub(super) struct Leader {
     queue: VecDeque<(Batch, Stamp)>,
     pub followers: Vec<Follower>,
     probes: u64,
-    /// Heartbeats are due at the end of the burst.
+    /// Heartbeats are due at the end of the turn.
     is_beat_due: bool,
-    /// It had nothing to do at the end of the last burst.
+    /// The leader had nothing to do at the end of the last turn.
     is_idle: bool,
     pub transfer: Option<Transfer>,
     renewal: Option<Renewal>,
@@ -134,7 +136,7 @@ impl Leader {
         }
     }
 
-    /// Takes what a message tells the leader of its sender.
+    /// Updates the leader's view of a follower from one of its messages.
     pub fn receive(&mut self, replica: &mut Replica, reads: &mut Reads, from: NodeId, message: &Message) {
         let (now, counts) = (replica.now, replica.counts(from, message.generation));
         match message.kind {
@@ -191,13 +193,14 @@ impl Leader {
             assert_eq!(slot, replica.commit().next());
             replica.commit_next(out);
             let entry = replica.learner.get(slot).expect("it is not evicted before the burst ends");
-            // The origin's clients wait for it, and all hosts act on a change of members. Other followers can wait for the next message.
+            // The clients of the node that submitted the entry are waiting for it, and all nodes act on a
+            // membership change. Other followers can learn of the commit from the next message.
             let is_for_all = is_change(entry) || replica.roles.boundary() == Some(slot);
             let waiting = self.followers.iter_mut().filter(|it| is_for_all || it.id == entry.origin.node);
             waiting.for_each(|follower| follower.wanted = slot);
         }
     }
-    /// Tells removed members of their removal, and begins to serve new ones.
+    /// Tells removed members of their removal, and starts replicating to new members.
     fn follow_members(&mut self, replica: &Replica, out: &mut Outbox) {
         for removed in self.followers.extract_if(.., |follower| !replica.members().contains(follower.id)) {
             replica.send(removed.id, self.proposer.ballot(), Kind::Commit, out);
@@ -238,7 +241,8 @@ impl Leader {
         }
     }
 
-    /// Sends each follower the proposals that its window allows, and the commit index if it waits for that.
+    /// Sends each follower the proposals that its window allows, and the commit index if the follower is
+    /// waiting for it.
     fn replicate(&mut self, replica: &Replica, out: &mut Outbox) {
         let (proposer, options, commit) = (&self.proposer, &replica.options, replica.commit());
         for follower in &mut self.followers {
@@ -348,7 +352,7 @@ impl MultiPaxos {
         }
     }
 
-    /// Sends all followers the commit index at the end of the burst.
+    /// Sends all followers the commit index at the end of the turn.
     pub(in super::super) fn tell_followers(&mut self) {
         if let Role::Leader(leader) = &mut self.role {
             leader.followers.iter_mut().for_each(|follower| follower.wanted = self.replica.commit());
@@ -416,11 +420,11 @@ impl MultiPaxos {
         }
     }
 
-    /// Ends the burst of a leader.
+    /// Ends the turn of a leader.
     pub(super) fn settle_leader(&mut self, out: &mut Outbox) {
         let (Role::Leader(leader), replica) = (&mut self.role, &mut self.replica) else { return };
         if self.is_stopped {
-            // A follower that this burst has woken gets a heartbeat at once.
+            // A follower that was woken in this turn gets a heartbeat at once.
             (self.timer, leader.is_beat_due) = (replica.now.after(replica.options.heartbeat), true);
         }
         let epoch = replica.roles.current().epoch;

@@ -1,11 +1,12 @@
-//! [`MultiPaxos`]: a stable leader runs phase 1 once for all slots, and then only phase 2 (3).
+//! [`MultiPaxos`]: a stable leader runs phase 1 once for all slots, and then only phase 2 ("Paxos Made Simple", 3).
 //!
 //! - `election`: the pre-vote, phase 1, and the timers.
 //! - `follower`: the acceptor's answers to a leader, and reads.
 //! - `leader`: pipelined phase 2, heartbeats, and reads.
 //! - `transfer`: handing leadership over.
 //!
-//! A leader's ballot serves one set of voters. When the commit index reaches the last slot of that set, phase 1 runs again.
+//! A leader's ballot serves one set of voters. When the commit index reaches the last slot of that set, phase
+//! 1 runs again.
 
 mod election;
 mod follower;
@@ -29,7 +30,7 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 enum Role {
     Follower,
-    /// It has asked for pre-votes, and these members have granted one.
+    /// The replica has asked for pre-votes, and these members have granted one.
     PreCandidate(NodeSet),
     Candidate(Box<Candidacy>),
     Leader(Box<Leader>),
@@ -40,15 +41,17 @@ enum Role {
 pub struct MultiPaxos {
     pub(super) replica: Replica,
     role: Role,
-    /// The proposer of the promised ballot, once it has shown that it leads. This replica exactly while it leads.
+    /// The proposer of the promised ballot, once it has shown that it leads. It is this replica if and only
+    /// if this replica is the leader.
     leader: Option<NodeId>,
-    /// When another replica that leads was last heard.
+    /// When this replica last heard from another replica that leads.
     heard: Instant,
     /// The leader with this ballot has said that its proposals up to this slot are chosen.
     chosen: (Ballot, Slot),
     /// The highest ballot that another member is known to have promised.
     rival: Ballot,
-    /// The acceptances of this burst that are not reported yet: the proposer, its ballot, and a range of slots.
+    /// The acceptances of this turn that are not reported yet: the proposer, its ballot, and a range of
+    /// slots.
     unreported: Option<(NodeId, Ballot, Slot, Slot)>,
     reads: Reads,
 
@@ -71,7 +74,7 @@ pub struct MultiPaxos {
 }
 
 impl MultiPaxos {
-    /// A replica as its snapshot and its log describe it.
+    /// Recovers a replica from its snapshot and its log.
     pub fn recover(
         setup: Setup,
         now: Instant,
@@ -108,11 +111,10 @@ impl MultiPaxos {
         }
         Ok(core)
     }
-    /// Its acceptor and learner.
     pub fn replica(&self) -> &Replica {
         &self.replica
     }
-    /// Its proposer, while it runs phase 1 or leads.
+    /// Returns the proposer, while this replica runs phase 1 or leads.
     pub(crate) fn proposer(&self) -> Option<&Proposer> {
         match &self.role {
             Role::Candidate(candidacy) => Some(&candidacy.proposer),
@@ -120,7 +122,8 @@ impl MultiPaxos {
             Role::Follower | Role::PreCandidate(_) => None,
         }
     }
-    /// Feeds a model checker all state but times, random numbers and absolute tickets. Call it between bursts.
+    /// Hashes the state for the model checker, except for times, random numbers and absolute log tickets.
+    /// Call it between turns.
     pub fn hash_state(&self, to: &mut impl Hasher) {
         self.replica.hash_state(to);
         (std::mem::discriminant(&self.role), self.leader, self.chosen, self.rival).hash(to);
@@ -147,7 +150,7 @@ impl MultiPaxos {
         let last = match (self.leading(), self.leader) {
             (Some(leader), _) => leader.last(),
             (None, None) => acceptor.last_accepted(),
-            // An earlier leader's values may never be replaced.
+            // Skip values from an earlier leader, which the current leader might never replace.
             (None, Some(_)) => {
                 let mut values = acceptor.accepted_from(Slot::ZERO).rev();
                 values
@@ -195,7 +198,8 @@ impl MultiPaxos {
                 }
             }
             Kind::Claim => self.on_claim(from),
-            // Followers take a leader's commit index to cover its own proposals, so it must not learn other values.
+            // Followers assume that a leader's commit index covers its own proposals, so a leader must not
+            // learn other values.
             Kind::Decided { .. } | Kind::Chunk { .. } if self.leading().is_some() => (),
             kind => self.replica.receive_shared(from, kind, out),
         }
@@ -281,7 +285,8 @@ impl Protocol for MultiPaxos {
         }
         self.resume_campaign();
         self.claim_leadership(out);
-        // Accepts arrive in order, so a value above an undecided slot of a leader's commit index shows that one is missing.
+        // Accepts arrive in order. So if the leader has committed a slot that is undecided here, a value
+        // above that slot shows that an accept was lost.
         let commit = self.replica.commit();
         let has_gap = commit < self.chosen.1 && commit < self.replica.acceptor.last_accepted();
         if self.leading().is_some() {

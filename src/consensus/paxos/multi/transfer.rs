@@ -1,6 +1,8 @@
-//! Handing leadership over: for a shutdown, a full disk, an operator, the preferred leader, or a change of the voters.
+//! Leadership transfer in Multi-Paxos. A leader hands over on shutdown, on a full disk, at an operator's
+//! request, to the preferred leader, or when the voters change.
 //!
-//! The leader stops taking batches, waits until its proposals are chosen, and asks a voter that has them all to run phase 1 at once.
+//! The leader stops taking batches, waits until its proposals are chosen, and asks a voter that has them all
+//! to run phase 1 at once.
 
 use super::leader::Follower;
 use super::{MultiPaxos, Role};
@@ -59,7 +61,8 @@ impl MultiPaxos {
             leader.transfer = Some(Transfer { to, is_operators, since, is_sent: false });
         }
     }
-    /// An operator who names the present leader pins it.
+    /// Starts a transfer that an operator has requested. Naming the current leader pins it, so that the
+    /// preferred leader cannot claim leadership.
     pub(super) fn transfer_for_operator(&mut self, to: Option<NodeId>) {
         if self.leads() && to == Some(self.replica.me) {
             self.placement.pin(self.replica.acceptor.promised().term());
@@ -86,12 +89,13 @@ impl MultiPaxos {
             .max_by_key(|it| (it.matched, it.heard))
     }
 
-    /// Ends a leader's burst.
+    /// Starts, advances or abandons a transfer at the end of a leader's turn.
     pub(super) fn hand_over(&mut self, out: &mut Outbox) {
         let (now, is_draining) = (self.replica.now, self.replica.is_draining);
         let Role::Leader(leader) = &mut self.role else { return };
         leader.transfer.take_if(|transfer| self.replica.options.election_max <= now.since(transfer.since));
-        // A leader that is unfit asks each voter once, because the others may be no fitter. One that shuts down keeps asking.
+        // A leader that is ineligible or short of log space asks each voter only once, because the others may
+        // be no better off. A leader that is shutting down keeps asking.
         if leader.transfer.is_none() && (is_draining || !self.is_fit_to_lead()) {
             match self.best_follower(self.successors().without(self.asked)).map(|follower| follower.id) {
                 Some(id) => {
@@ -119,7 +123,8 @@ impl MultiPaxos {
         }
     }
 
-    /// The last slot of the leader's voters is chosen, so somebody must run phase 1 with the new ones.
+    /// Steps down after the last slot of the old voter set is chosen. This replica or a successor then runs
+    /// phase 1 with the new voters.
     pub(super) fn leave_voters(&mut self, out: &mut Outbox) {
         let (ballot, successor) = (self.replica.acceptor.promised(), self.best_follower(self.successors()));
         let successor = successor.map(|follower| follower.id);

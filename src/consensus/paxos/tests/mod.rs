@@ -1,4 +1,5 @@
-//! Tests of both cores on a small network in memory. The simulator and the model checker go further.
+//! Tests of single-decree Paxos and Multi-Paxos on a small in-memory network. The simulator and the model
+//! checker test them more thoroughly.
 
 mod network;
 
@@ -32,7 +33,7 @@ for_both_cores!(
     an_idle_group_is_silent_and_wakes_for_a_request,
     every_member_can_be_replaced,
     a_node_with_an_empty_disk_does_not_vote_for_its_predecessor,
-    unfit_changes_are_refused,
+    invalid_membership_changes_are_refused,
     random_faults_break_neither_agreement_nor_progress,
 );
 
@@ -177,7 +178,7 @@ fn counting_its_votes_chooses_a_second_value() {
     );
 }
 
-fn unfit_changes_are_refused<C: Core>() {
+fn invalid_membership_changes_are_refused<C: Core>() {
     let mut net = Network::<C>::new(3, 7);
     let (id, new) = (net.proposer().unwrap(), NodeId(4));
     let validate =
@@ -268,7 +269,7 @@ fn a_slot_whose_proposer_has_failed_gets_a_no_op() {
 }
 
 #[test]
-fn a_stable_leader_runs_only_phase_2_and_batches_a_burst() {
+fn a_stable_leader_runs_only_phase_2_and_batches_one_turn() {
     let mut net = Network::<MultiPaxos>::new(3, 10);
     let (leader, accepts) = (net.proposer().unwrap(), Rc::new(Cell::new(0)));
     let counter = accepts.clone();

@@ -60,9 +60,9 @@ pub struct Network<C> {
     pub has_links: bool,
     /// These nodes neither send nor receive.
     pub isolated: NodeSet,
-    /// Drops the messages for which it is true, given their sender and receiver.
+    /// Drops the messages for which it returns true, given their sender and receiver.
     pub filter: Filter,
-    /// How many in 100 messages are lost, repeated or delayed, and syncs are delayed.
+    /// The percentage of messages that are lost, repeated or delayed, and of syncs that are delayed.
     pub fault_percent: u64,
     in_flight: Vec<(NodeId, NodeId, Message)>,
     pub sent: usize,
@@ -211,7 +211,7 @@ impl<C: Core> Network<C> {
     pub fn is_decided(&self, sequence: u64) -> bool {
         self.decided.iter().any(|entry| entry.sequence == sequence && entry.origin.node != OPERATOR)
     }
-    /// Has `count` batches chosen, one after the other.
+    /// Proposes `count` batches, and waits for each to be chosen before proposing the next.
     pub fn write(&mut self, count: usize) {
         for _ in 0..count {
             self.run_until("a proposer", |net| net.proposer().is_some());
@@ -234,7 +234,7 @@ impl<C: Core> Network<C> {
         edit(&mut target);
         ReconfigRequest::immediate(Default::default(), now.change_to(target)).batch(1)
     }
-    /// Repeats a request as a host does, until the change has ended.
+    /// Repeats a reconfiguration request as a node does, until the change is complete.
     pub fn change(&mut self, edit: impl FnOnce(&mut Membership)) {
         let (epoch, batch) = (self.membership().epoch, self.request(edit));
         for _ in 0..400 {
@@ -352,7 +352,7 @@ impl<C: Core> Network<C> {
             }
         }
     }
-    /// Answers the reads from disk.
+    /// Answers the core's disk reads.
     fn serve(&self, node: &mut Node<C>) {
         for ship in node.out.ships.drain(..) {
             let newest_value = |slot: u64| {

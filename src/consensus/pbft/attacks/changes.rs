@@ -1,5 +1,6 @@
-//! View-changes that lie: P that nobody else accepted, P and Q left out, water marks in the clouds, views that nobody wants or that
-//! begin although nobody does, another view-change for each receiver.
+//! Attack with false view-changes: entries of P that no other replica accepted, omitted P and Q, inflated
+//! watermarks, requests for needless views, new-views without a quorum, and a different view-change for each
+//! receiver.
 
 use super::{AttackContext, Outbound, Strategy, outbound};
 use quorate_core::base::{Digest, NodeId, Slot, View};
@@ -11,20 +12,20 @@ use quorate_core::wire::pbft::{Accepted, Change, Message, NewView, Prepared, Vot
 pub struct FalseChanges {
     fabricates: bool,
     forgets: bool,
-    soars: bool,
-    /// Of a hundred messages heard, so many are answered by a wish for another view.
+    inflates_stable: bool,
+    /// The percentage of overheard messages that trigger a request for another view.
     wishes: u64,
     differs: bool,
 }
 
 impl FalseChanges {
-    /// Draws a variant of the attack from the scene's generator.
+    /// Picks a random variant of the attack.
     pub fn new(context: &mut AttackContext) -> FalseChanges {
         let prng = &mut context.prng;
         FalseChanges {
             fabricates: prng.chance(1, 2),
             forgets: prng.chance(1, 3),
-            soars: prng.chance(1, 5),
+            inflates_stable: prng.chance(1, 5),
             wishes: [0, 0, 3][prng.below(3) as usize],
             differs: prng.chance(1, 3),
         }
@@ -35,7 +36,7 @@ impl FalseChanges {
             change.prepared.clear();
             change.accepted.clear();
         }
-        if self.soars {
+        if self.inflates_stable {
             let every = context.options.checkpoint_every;
             let slot = Slot((change.stable.0 / every + 1 + context.prng.below(5)) * every);
             change.stable = slot;
@@ -54,7 +55,7 @@ impl FalseChanges {
 }
 
 impl Strategy for FalseChanges {
-    fn twist(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
+    fn rewrite(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
         if let Any::Pbft(Message::ViewChange(change)) = &mut said.message {
             self.falsify(context, change, said.to);
             let forged = context.signed(said.from, Message::ViewChange(change.clone()));
@@ -89,7 +90,7 @@ impl Strategy for FalseChanges {
     }
 }
 
-/// The next view that the liar leads begins because it alone has asked for it.
+/// Builds a new-view for the attacker's next view as primary, from its own view-change alone.
 fn begun_alone(context: &AttackContext, mut change: Change) -> NewView {
     while context.primary_of(change.view) != change.node {
         change.view = change.view.next();

@@ -1,4 +1,5 @@
-//! Lying checkpoints: another state for each receiver, states of slots that nobody has executed, standings that are not.
+//! Attack with false checkpoints: a different digest for each receiver, checkpoints of slots that no replica
+//! has executed, and false statuses.
 
 use super::{AttackContext, Outbound, Strategy, outbound};
 use quorate_core::base::{Digest, NodeId, Slot};
@@ -8,26 +9,26 @@ use quorate_core::wire::pbft::{Message, Status, Vote};
 /// An attack that sends false checkpoints.
 pub struct FalseCheckpoints {
     differs: bool,
-    /// Of ten standings, so many say that more is stable and executed.
-    boasts: u64,
-    /// An own checkpoint for each that is heard, before the own state is there.
-    hurries: bool,
+    /// How many statuses out of ten claim a higher stable and executed slot.
+    inflated_statuses: u64,
+    /// Echoes overheard checkpoints before the attacker has reached them.
+    echoes_early: bool,
 }
 
 impl FalseCheckpoints {
-    /// Draws a variant of the attack from the scene's generator.
+    /// Picks a random variant of the attack.
     pub fn new(context: &mut AttackContext) -> FalseCheckpoints {
         let prng = &mut context.prng;
         FalseCheckpoints {
             differs: prng.chance(2, 3),
-            boasts: [0, 5][prng.below(2) as usize],
-            hurries: prng.chance(1, 2),
+            inflated_statuses: [0, 5][prng.below(2) as usize],
+            echoes_early: prng.chance(1, 2),
         }
     }
 }
 
 impl Strategy for FalseCheckpoints {
-    fn twist(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
+    fn rewrite(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
         let to = said.to;
         match &mut said.message {
             Any::Pbft(
@@ -38,7 +39,7 @@ impl Strategy for FalseCheckpoints {
                 said.message = context.signed(said.from, forged).into();
             }
             Any::Pbft(Message::Status(Status { stable, executed, .. }))
-                if context.prng.chance(self.boasts, 10) =>
+                if context.prng.chance(self.inflated_statuses, 10) =>
             {
                 let every = context.options.checkpoint_every;
                 let more = every * [1, 5, 1 << 40][context.prng.below(3) as usize];
@@ -54,7 +55,7 @@ impl Strategy for FalseCheckpoints {
         let (Message::Checkpoint { vote, .. } | Message::CosignedCheckpoint { vote, .. }) = said else {
             return;
         };
-        if self.hurries && context.prng.chance(1, 4) {
+        if self.echoes_early && context.prng.chance(1, 4) {
             let far = Vote {
                 slot: Slot(vote.slot.0.saturating_add(context.options.snapshot_every)),
                 digest: vote.digest,

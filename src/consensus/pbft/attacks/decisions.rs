@@ -1,4 +1,4 @@
-//! Decisions that were never made: values of the liar's own, told to those who are a little behind.
+//! Attack with false decisions: the attacker sends invented values as decided to replicas that lag slightly.
 
 use super::{AttackContext, Outbound, Strategy, outbound};
 use quorate_core::base::{NodeId, Slot};
@@ -8,19 +8,19 @@ use quorate_core::wire::{Entry, pbft};
 
 /// An attack that reports decisions which were never made.
 pub struct FalseDecisions {
-    /// Of a hundred standings heard, so many are answered.
+    /// The percentage of overheard statuses that get a false answer.
     answers: u64,
 }
 
 impl FalseDecisions {
-    /// Often, or now and then.
+    /// Picks a high or a low rate at random.
     pub fn new(context: &mut AttackContext) -> FalseDecisions {
         FalseDecisions { answers: [10, 60][context.prng.below(2) as usize] }
     }
 }
 
 impl Strategy for FalseDecisions {
-    fn twist(&mut self, _: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
+    fn rewrite(&mut self, _: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
         if let Any::Pbft(Message::Decided { entries, .. } | Message::Have { entries }) = &mut said.message {
             for entry in entries {
                 entry.stamp.0 += 1;

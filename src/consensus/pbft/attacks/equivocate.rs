@@ -1,4 +1,5 @@
-//! The equivocating primary: "assigns the same sequence number to different requests" (Castro and Liskov 1999, 4.2).
+//! Attack in which the primary equivocates: it "assigns the same sequence number to different requests"
+//! (Castro and Liskov 1999, 4.2).
 
 use super::{AttackContext, Outbound, Strategy, outbound};
 use quorate_core::base::{Digest, NodeId, Slot, SortedMap, View};
@@ -6,25 +7,25 @@ use quorate_core::crypto::Signature;
 use quorate_core::wire::pbft::{Message, Proposal, Vote, digest};
 use quorate_core::wire::{Entry, Message as Any};
 
-/// What was told to whom is remembered of so many slots.
+/// How many of the assignments sent to individual receivers are remembered.
 const SENT_MAX: usize = 4096;
-/// Asks `AttackContext::signed` for a signature.
+/// A placeholder that makes `AttackContext::signed` sign the message.
 const SIGNED: Signature = Signature([1; 64]);
 
 /// An attack in which the primary assigns different values to one slot.
 pub struct Equivocating {
     sent: SortedMap<(View, Slot, NodeId), Digest>,
-    /// Whoever was told one value is told the other too.
+    /// A receiver of the second value gets the original too.
     tells_both: bool,
-    /// The other value is a batch with another stamp; else it is no batch.
+    /// The second value is the same batch with another timestamp. Otherwise it is an empty entry.
     keeps_batch: bool,
-    /// Which views are attacked, of four.
+    /// How many views out of four are attacked.
     of_four: u64,
     salt: u64,
 }
 
 impl Equivocating {
-    /// Draws a variant of the attack from the scene's generator.
+    /// Picks a random variant of the attack.
     pub fn new(context: &mut AttackContext) -> Equivocating {
         let prng = &mut context.prng;
         Equivocating {
@@ -36,12 +37,12 @@ impl Equivocating {
         }
     }
 
-    /// Whether it signs its lies, which proves them, in three of four.
+    /// Whether the attacker signs its second values, which leaves proof. Three variants out of four do.
     fn signs(&self) -> bool {
         self.salt >> 32 & 3 != 0
     }
 
-    /// Whether a node is on the side that is told something else in this view.
+    /// Whether `node` gets the second value in this view.
     fn is_other_side(&self, view: View, node: NodeId) -> bool {
         let drawn = (view.0 + 1).wrapping_mul(self.salt | 1).rotate_left(23) ^ self.salt;
         drawn % 4 < self.of_four && drawn >> (8 + node.0 % 32) & 1 == 1
@@ -71,8 +72,8 @@ impl Equivocating {
         votes
     }
 
-    /// Votes as the receiver would like them.
-    fn please(&self, view: View, to: NodeId, votes: &mut [Vote]) {
+    /// Rewrites votes to match the values that the receiver was sent.
+    fn match_votes(&self, view: View, to: NodeId, votes: &mut [Vote]) {
         for vote in votes {
             if let Some(digest) = self.sent.get(&(view, vote.slot, to)) {
                 vote.digest = *digest;
@@ -82,13 +83,14 @@ impl Equivocating {
 }
 
 impl Strategy for Equivocating {
-    fn twist(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
+    fn rewrite(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
         let (from, to) = (said.from, said.to);
         match &mut said.message {
             Any::Pbft(Message::PrePrepare { view, proposals, signature })
                 if self.is_other_side(*view, to) =>
             {
-                // What it signs later will prove the lie, where this is signed as well.
+                // If this message is signed too, the primary's later signature on the original proves the
+                // equivocation.
                 let (view, signature) = (*view, if self.signs() { SIGNED } else { *signature });
                 let others: Vec<Proposal> = proposals.iter().map(|p| self.other(p)).collect();
                 let votes = self.tell(view, to, &others);
@@ -107,10 +109,11 @@ impl Strategy for Equivocating {
                     out.push(said);
                 }
             }
-            // Who signs no lie signs nothing else that it assigned, for that would prove it to whoever was lied to.
+            // An attacker that does not sign its second values withholds all its signatures, because they
+            // would expose it to the deceived replicas.
             Any::Pbft(Message::Shown { .. }) if !self.signs() => (),
             Any::Pbft(Message::Prepare { view, votes } | Message::Commit { view, votes }) => {
-                self.please(*view, to, votes);
+                self.match_votes(*view, to, votes);
                 out.push(said);
             }
             _ => out.push(said),

@@ -1,4 +1,5 @@
-//! Floods: votes for slots and views that are far away, questions without end. What correct nodes hold must stay bounded.
+//! Flooding attack: votes for distant slots and views, and endless requests. The memory of correct nodes must
+//! stay bounded.
 
 use super::{AttackContext, Outbound, Strategy, outbound};
 use quorate_core::base::{Body, Digest, NodeId, NodeSet, Slot, Stamp, View};
@@ -8,20 +9,21 @@ use quorate_core::wire::pbft::{Message, Proposal, Vote};
 
 /// An attack that floods replicas with useless votes and requests.
 pub struct Flooding {
-    /// Of ten messages heard, so many are followed by nonsense.
+    /// How many overheard messages out of ten trigger useless messages.
     often: u64,
-    /// Other processes that flood. Each would else answer the others without end, and take the cores that a test's nodes share.
-    fellows: NodeSet,
+    /// Other processes that flood. Their messages are ignored, or the attackers would answer each other
+    /// endlessly and use up the cores that a test's nodes share.
+    other_flooders: NodeSet,
 }
 
 impl Flooding {
-    /// Much, or very much.
+    /// Picks a high or a very high rate at random.
     pub fn new(context: &mut AttackContext) -> Flooding {
-        Flooding { often: [1, 5][context.prng.below(2) as usize], fellows: NodeSet::default() }
+        Flooding { often: [1, 5][context.prng.below(2) as usize], other_flooders: NodeSet::default() }
     }
 }
 
-/// A number that is far away in some sense.
+/// A random number that is slightly, far or extremely far above `near`.
 fn far(context: &mut AttackContext, near: u64) -> u64 {
     let window = context.options.window;
     let ahead =
@@ -38,9 +40,9 @@ impl Strategy for Flooding {
         out: &mut Vec<Outbound>,
     ) {
         if let Message::Chunk { total: u64::MAX, .. } = said {
-            self.fellows.insert(sender);
+            self.other_flooders.insert(sender);
         }
-        if self.fellows.contains(sender) || !context.prng.chance(self.often, 10) {
+        if self.other_flooders.contains(sender) || !context.prng.chance(self.often, 10) {
             return;
         }
         let (from, to) = (context.any_corrupted(), context.flooded());

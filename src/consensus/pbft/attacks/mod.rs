@@ -1,10 +1,13 @@
-//! Liars: what corrupted replicas of a PBFT group do, one file an attack. An attack twists what the correct replica of a corrupted node
-//! wants to say, keeps things from it, and says what it likes in the name and with the keys of all nodes that are corrupted. Several
-//! go together. The simulator (`sim::byzantine`) and a node of a test (`node::byzantine`) put the same ones between a replica and everybody else;
-//! at a node they also stand between its store and who is told what it replied.
+//! Byzantine behaviour for testing PBFT, with one file per attack.
 //!
-//! Their power is that of the adversary of Castro and Liskov (1999, 2): it sees all messages, coordinates the faulty nodes and delays
-//! the correct ones, and cannot forge a correct node's tag or signature.
+//! An attack rewrites the messages of a corrupted node's otherwise correct replica, withholds messages from
+//! it, and sends its own with the keys of all corrupted nodes. Attacks can be combined. The simulator
+//! (`sim::byzantine`) and test nodes (`node::byzantine`) insert the same attacks between a replica and the
+//! network. On a node, they also intercept the state machine's replies.
+//!
+//! The attacks have the power of the adversary of Castro and Liskov (1999, 2): it sees all messages,
+//! coordinates the faulty nodes and delays the correct ones, but cannot forge a correct node's MAC or
+//! signature.
 
 mod changes;
 mod checkpoints;
@@ -39,7 +42,7 @@ use quorate_core::wire::pbft::{
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// `None` for an attack on another protocol.
+/// Creates the strategy for `attack`, or returns `None` if it targets another protocol.
 fn make(attack: Attack, context: &mut AttackContext) -> Option<Box<dyn Strategy>> {
     Some(match attack {
         Attack::Silent => Box::new(silent::Mute),
@@ -66,21 +69,19 @@ fn make(attack: Attack, context: &mut AttackContext) -> Option<Box<dyn Strategy>
     })
 }
 
-/// What attacks know and may use.
+/// The knowledge and keys that attacks may use.
 pub(crate) struct AttackContext {
-    /// The adversary's dice.
+    /// The adversary's random generator.
     pub prng: Prng,
-    /// The current time.
     pub now: Instant,
-    /// How many nodes there are.
+    /// The number of members.
     pub nodes: usize,
     /// The nodes whose keys the adversary holds.
     pub corrupted: NodeSet,
-    /// What the group is tuned by.
+    /// The options of the attacked group.
     pub options: Options,
-    /// Sizes of quorums.
     pub quorum: Quorum,
-    /// The newest view that a correct node has spoken of.
+    /// The newest view seen in a correct node's message.
     pub view: View,
     members: NodeSet,
     keys: BTreeMap<NodeId, Keyring>,
@@ -93,7 +94,7 @@ impl AttackContext {
     pub fn all(&self) -> impl Iterator<Item = NodeId> + use<> {
         self.members.iter()
     }
-    /// Those that are not corrupted.
+    /// Iterates over the members that are not corrupted.
     pub fn correct(&self) -> impl Iterator<Item = NodeId> + use<> {
         let corrupted = self.corrupted;
         self.all().filter(move |node| !corrupted.contains(*node))
@@ -104,32 +105,33 @@ impl AttackContext {
             .nth(super::primary_index(view, self.leader_offset, self.nodes))
             .expect("the index is a member's")
     }
-    /// One of the corrupted.
+    /// Picks a corrupted node at random.
     pub fn any_corrupted(&mut self) -> NodeId {
         let at = self.prng.below(self.corrupted.len() as u64) as usize;
         self.corrupted.iter().nth(at).expect("somebody is corrupted")
     }
-    /// One of the correct.
+    /// Picks a correct node at random.
     pub fn any_correct(&mut self) -> NodeId {
         let count = (self.nodes - self.corrupted.len()) as u64;
         let at = self.prng.below(count) as usize;
         self.correct().nth(at).expect("somebody is correct")
     }
-    /// Whom a flood goes to that answers one message: one of the correct, or all of them where votes are collected, for there a backup hears
-    /// so much less.
+    /// Picks the targets of the flood that one overheard message triggers: one correct node, or all of them
+    /// if the primary collects the votes, because a backup then overhears far fewer messages.
     pub fn flooded(&mut self) -> NodeSet {
         let (one, is_collected) = (self.any_correct(), self.options.collect_from <= self.nodes);
         self.correct().filter(|node| is_collected || *node == one).collect()
     }
-    /// The message with whatever signature of `from` it needs.
+    /// Signs the message as `from`, if its kind needs a signature.
     pub fn signed(&self, from: NodeId, message: Message) -> Message {
         sign_in(self.group, &self.keys[&from], message)
     }
-    /// What convinces `to` that a corrupted node says this.
+    /// The MAC that authenticates a corrupted node's message to `to`.
     fn mac(&self, from: NodeId, to: NodeId, message: &[u8]) -> Mac {
         self.keys[&from].mac(to, message).unwrap_or_default()
     }
-    /// A ballot as votes that go to each replica itself: so attacks can tell each something else.
+    /// Turns a `MacVotes` message for the primary into direct votes for each replica, so that attacks can
+    /// send each a different vote.
     fn spread(&self, send: &Outbound) -> Option<Vec<Outbound>> {
         let Any::Pbft(Message::MacVotes(MacVotes { phase, view, votes, .. })) = &send.message else {
             return None;
@@ -147,13 +149,14 @@ impl AttackContext {
     }
 }
 
-/// What an attack does. Whatever it does not say stays as it is.
+/// The hooks of an attack. By default they change nothing.
 trait Strategy: Send {
-    /// A corrupted node's replica, or an attack before this one, wants to say `message`. What is said instead goes into `out`.
-    fn twist(&mut self, _context: &mut AttackContext, send: Outbound, out: &mut Vec<Outbound>) {
+    /// Rewrites a message that a corrupted node's replica, or an earlier attack, wants to send. The
+    /// replacements go into `out`.
+    fn rewrite(&mut self, _context: &mut AttackContext, send: Outbound, out: &mut Vec<Outbound>) {
         out.push(send);
     }
-    /// A correct node says `message`, to whomever. What is said thereupon goes into `out`.
+    /// Observes a correct node's message to any receiver. Messages sent in response go into `out`.
     fn overhear(
         &mut self,
         _context: &mut AttackContext,
@@ -162,11 +165,11 @@ trait Strategy: Send {
         _out: &mut Vec<Outbound>,
     ) {
     }
-    /// Whether and when a corrupted node's replica is to hear of this.
+    /// Decides whether and when a corrupted node's replica receives this message.
     fn hears(&mut self, _context: &mut AttackContext, _from: NodeId, _message: &Any) -> MessageFate {
         MessageFate::Pass
     }
-    /// What becomes of a correct node's message, while the network obeys.
+    /// Decides the fate of a correct node's message, while the adversary controls the network.
     fn fate(
         &mut self,
         _context: &mut AttackContext,
@@ -178,32 +181,32 @@ trait Strategy: Send {
     }
 }
 
-/// A word of PBFT.
+/// A PBFT message to be sent without delay.
 fn outbound(from: NodeId, to: NodeId, message: Message) -> Outbound {
     Outbound { from, to, message: message.into(), after: Duration::ZERO }
 }
 
-/// Most words that wait to be said.
+/// The maximum number of attack messages that wait to be sent.
 const WAITING_MAX: usize = 256;
-/// Requests that are still made up once the network obeys nobody.
+/// How many more requests the attacks may invent once the adversary no longer controls the network.
 const CALM_REQUESTS_MAX: usize = 200;
 
 /// Corrupted nodes and their attacks.
 pub struct PbftAttackers {
     context: AttackContext,
     attacks: Vec<Box<dyn Strategy>>,
-    /// Words that the attacks have thought of by themselves.
+    /// Messages that the attacks have generated themselves.
     waiting: VecDeque<Outbound>,
-    /// Requests that they may still make up.
+    /// How many more requests the attacks may invent.
     requests_left: usize,
     is_calm: bool,
 }
 
 impl PbftAttackers {
-    /// What the nodes do whose `keys` they have, of a group of the nodes 1 to `nodes`.
+    /// Corrupts the nodes whose `keys` are given, in a group of the nodes 1 to `nodes`.
     ///
     /// # Panics
-    /// When more are corrupted than the group endures, or none.
+    /// If no node is corrupted, or more than the group tolerates.
     pub fn new(
         prng: Prng,
         nodes: usize,
@@ -214,7 +217,7 @@ impl PbftAttackers {
         PbftAttackers::among(prng, (1..=nodes as u8).map(NodeId).collect(), options, keys, attacks)
     }
 
-    /// The same for a group with any members.
+    /// Like `new`, for a group with any members.
     pub fn among(
         prng: Prng,
         members: NodeSet,
@@ -251,7 +254,7 @@ impl PbftAttackers {
         self
     }
 
-    /// Attacks another group than group 1.
+    /// Attacks `group` instead of group 1.
     #[must_use]
     pub fn in_group(mut self, group: GroupId) -> PbftAttackers {
         self.context.group = group;
@@ -270,46 +273,49 @@ impl PbftAttackers {
 }
 
 impl PbftAttackers {
-    /// The nodes that lie.
     pub fn corrupted(&self) -> NodeSet {
         self.context.corrupted
     }
 
-    /// A corrupted node's replica wants to say `outbound`. What is said instead goes into `out`.
+    /// Passes a message from a corrupted node's replica through the attacks. The messages to send instead go
+    /// into `out`.
     pub fn instead(&mut self, now: Instant, send: Outbound, out: &mut Vec<Outbound>) {
         self.context.now = now;
-        let Some(votes) = self.context.spread(&send) else { return out.extend(self.twisted(vec![send])) };
-        let twisted = self.twisted(votes.clone());
-        // Votes without a ballot are a lie of their own, which ends the fast path: other attacks would never meet that.
-        out.extend(if twisted == votes { vec![send] } else { twisted });
+        let Some(votes) = self.context.spread(&send) else { return out.extend(self.rewritten(vec![send])) };
+        let rewritten = self.rewritten(votes.clone());
+        // Keep the original if no attack changed the votes. Votes without MACs are an attack in themselves
+        // and end the fast path, which the other attacks would then never test.
+        out.extend(if rewritten == votes { vec![send] } else { rewritten });
     }
 
-    fn twisted(&mut self, mut sends: Vec<Outbound>) -> Vec<Outbound> {
+    fn rewritten(&mut self, mut sends: Vec<Outbound>) -> Vec<Outbound> {
         for attack in &mut self.attacks {
             let mut next = Vec::new();
-            sends.into_iter().for_each(|send| attack.twist(&mut self.context, send, &mut next));
+            sends.into_iter().for_each(|send| attack.rewrite(&mut self.context, send, &mut next));
             sends = next;
         }
         sends
     }
 
-    /// Whether and when a corrupted node's replica is to hear of this.
+    /// Decides whether and when a corrupted node's replica receives this message.
     pub fn hears(&mut self, now: Instant, from: NodeId, message: &Any) -> MessageFate {
         self.context.now = now;
         first_of(self.attacks.iter_mut().map(|attack| attack.hears(&mut self.context, from, message)))
     }
 
-    /// What they say of their own accord: asked after each message that they heard or said.
+    /// Takes some of the messages that the attacks have generated themselves. Call it after each message that
+    /// they receive or send.
     pub fn unasked(&mut self, out: &mut Vec<Outbound>) {
-        // A few at a time: each is a message of which correct nodes may say more.
+        // Only a few at a time, because each may trigger more messages from correct nodes.
         out.extend(self.waiting.drain(..self.waiting.len().min(4)));
     }
 
-    /// A correct node's message is overheard. What becomes of it, where the network obeys.
+    /// Shows a correct node's message to the attacks, and returns its fate if the adversary controls the
+    /// network.
     pub fn fate(&mut self, now: Instant, from: NodeId, to: NodeId, message: &Any) -> MessageFate {
         self.context.now = now;
         if let Any::Pbft(said) = message {
-            // No replica takes a later one: another liar has made it up.
+            // No replica accepts a higher view, so another Byzantine node has invented it.
             if let Some(view) = view_of(said).filter(|view| view.0 < NUMBER_MAX) {
                 self.context.view = self.context.view.max(view);
             }
@@ -325,20 +331,20 @@ impl PbftAttackers {
         first_of(self.attacks.iter_mut().map(|attack| attack.fate(&mut self.context, from, to, message)))
     }
 
-    /// From now on the network obeys nobody. Lies go on, but for floods of requests, which come to an end: each well-signed one is
-    /// work that a correct group does, so while they come it is never done.
+    /// Ends the adversary's control of the network. The attacks continue, but floods of requests end soon.
+    /// Each validly signed request is work for a correct group, which would otherwise never finish.
     pub fn calm(&mut self) {
         self.is_calm = true;
         self.requests_left = self.requests_left.min(CALM_REQUESTS_MAX);
     }
 }
 
-/// What the first attack wants that does not let it pass. All are asked: some only listen.
+/// Returns the first fate other than `Pass`. All attacks are still consulted, because some only observe.
 fn first_of(fates: impl Iterator<Item = MessageFate>) -> MessageFate {
     fates.fold(MessageFate::Pass, |first, next| if first == MessageFate::Pass { next } else { first })
 }
 
-/// The message with whatever signature it needs, in the order that `wire` asks for.
+/// Signs a message of group 1 if its kind needs a signature, after sorting its lists as `wire` requires.
 pub fn sign(keys: &Keyring, message: Message) -> Message {
     sign_in(GROUP_ONE, keys, message)
 }
@@ -377,7 +383,7 @@ fn sign_in(group: GroupId, keys: &Keyring, message: Message) -> Message {
     }
 }
 
-/// Lists out of order are no message at all: `wire` lets none in.
+/// Sorts and deduplicates a view-change's lists, because `wire` rejects unsorted ones.
 fn order(change: &mut Change) {
     change.checkpoints.arrange();
     change.checkpoints.dedup_by_key(|vote| vote.slot);
@@ -387,7 +393,7 @@ fn order(change: &mut Change) {
     change.accepted.dedup_by_key(|accepted| accepted.vote);
 }
 
-/// The view that a message speaks of.
+/// The view that a message refers to.
 fn view_of(message: &Message) -> Option<View> {
     match message {
         Message::PrePrepare { view, .. }
@@ -408,7 +414,7 @@ mod tests {
     use quorate_core::base::Slot;
 
     #[test]
-    fn a_ballot_stays_as_it_is_unless_the_attack_is_about_votes() {
+    fn mac_votes_stay_unchanged_unless_the_attack_targets_votes() {
         let (members, attacker) = ((1..=7).map(NodeId).collect(), NodeId(4));
         let votes = vec![Vote { slot: Slot(1), digest: digest(&Default::default()) }];
         let mac_votes =
@@ -433,7 +439,8 @@ mod tests {
             view: View(1),
             votes: vec![Vote { slot: Slot(1), digest: digest(&Default::default()) }],
         };
-        // What they say of so many messages: requests, and the rest.
+        // Lets the attackers overhear `count` messages, and counts the requests and other messages that they
+        // send.
         let hear = |attackers: &mut PbftAttackers, count: usize| {
             let mut said = Vec::new();
             for _ in 0..count {

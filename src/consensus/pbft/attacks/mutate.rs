@@ -1,5 +1,6 @@
-//! Small-scope mutations: one field of a message is off by one, zero, the largest, or another message's (ByzzFuzz, Winter and others,
-//! OOPSLA 2023: faults close to what a protocol expects find most). What needs the liar's signature is signed again.
+//! Attack with small mutations: one field of a message is off by one, zero, the maximum, or taken from
+//! another message (ByzzFuzz, Winter and others, OOPSLA 2023: faults close to what a protocol expects find
+//! the most bugs). The attacker signs the result again where needed.
 
 use super::{AttackContext, Outbound, Strategy};
 use quorate_core::base::{Body, Digest, NodeId, View};
@@ -9,19 +10,19 @@ use quorate_core::wire::{Entry, EntryKind, Message as Any};
 
 /// An attack that changes one field of a message.
 pub(crate) struct Mutating {
-    /// Of ten messages, so many are mutated.
+    /// How many messages out of ten are mutated.
     often: u64,
 }
 
 impl Mutating {
-    /// Often, or now and then.
+    /// Picks a high or a low rate at random.
     pub fn new(context: &mut AttackContext) -> Mutating {
         Mutating { often: [1, 5][context.prng.below(2) as usize] }
     }
 }
 
 impl Strategy for Mutating {
-    fn twist(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
+    fn rewrite(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
         if let Any::Pbft(message) = &mut said.message
             && context.prng.chance(self.often, 10)
         {
@@ -45,7 +46,7 @@ fn number(n: &mut u64, how: u64) {
 }
 
 fn node(n: &mut NodeId, how: u64) {
-    // Native clients' and the operator's ids are among them.
+    // The results include the ids of native clients and of the operator.
     n.0 = [n.0.wrapping_add(1), n.0.wrapping_sub(1), 0, 64, (how >> 8 & 7) as u8][how as usize % 5];
 }
 
@@ -64,7 +65,7 @@ fn one_vote(v: &mut Vote, how: u64) {
     }
 }
 
-/// A list: one element changed, left out, repeated, or exchanged with another.
+/// Mutates a list by changing, removing, repeating or swapping one element.
 fn list<T: Clone>(all: &mut Vec<T>, how: u64, one: impl Fn(&mut T, u64)) {
     if all.is_empty() {
         return;
@@ -103,7 +104,7 @@ fn a_proposal(p: &mut Proposal, how: u64) {
     }
 }
 
-/// The message with one field changed; `choice` says which, and how.
+/// Returns the message with one field changed. `choice` selects the field and the change.
 pub fn mutate(mut message: Message, choice: u64) -> Message {
     let how = choice / 8;
     match &mut message {
@@ -197,7 +198,7 @@ fn mutate_mac_votes(message: &mut Message, choice: u64) {
         },
         Message::Collected(collected) => match choice % 8 {
             0 => number(&mut collected.view.0, how),
-            // Voters stay in their order: `wire` knows no other.
+            // The voters stay sorted, as `wire` requires.
             _ => list(&mut collected.certificates, how, |certificate, how| match how % 3 {
                 0 => one_vote(&mut certificate.vote, how / 3),
                 1 => drop(certificate.macs.pop()),

@@ -1,12 +1,13 @@
-//! A new primary that leaves out what binds it: its new-view is made of view-changes that it chose for what they do not say, that it
-//! forged, or that are too few (TOCS 2002, 4.5.2: why backups verify).
+//! Attack in which a new primary omits prepared values. Its new-view consists of view-changes that it picked
+//! for claiming little, that it forged, or that are too few. This is why backups verify a new-view (TOCS
+//! 2002, 4.5.2).
 
 use super::{AttackContext, Outbound, Strategy, outbound};
 use quorate_core::base::{Arrange, NodeId, SortedMap, View};
 use quorate_core::crypto::Signature;
 use quorate_core::wire::pbft::{Change, Message, NewView};
 
-/// View-changes of so many views are remembered.
+/// The number of views whose view-changes are remembered.
 const VIEWS_MAX: usize = 4;
 
 /// An attack in which a new primary omits prepared values from its new-view.
@@ -18,16 +19,16 @@ pub struct OmitsPrepared {
 enum How {
     /// Uses the view-changes that claim the least.
     Chosen,
-    /// Those of others, with what prepared taken out of them.
+    /// Uses the other replicas' view-changes with their P and Q removed.
     Forged,
     /// Uses fewer view-changes than a quorum.
     Few,
-    /// One of them twice, under another name.
+    /// Uses one view-change twice, the second time under another node's id.
     Twice,
 }
 
 impl OmitsPrepared {
-    /// Draws a variant of the attack from the scene's generator.
+    /// Picks a random variant of the attack.
     pub fn new(context: &mut AttackContext) -> OmitsPrepared {
         let how = match context.prng.below(4) {
             0 => How::Chosen,

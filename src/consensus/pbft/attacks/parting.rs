@@ -1,4 +1,5 @@
-//! A scheduler that goes after views: some correct nodes hear the news of a view late, so that each knows another part of it.
+//! Attack on the network's schedule: some correct nodes receive a view's messages late, so that each knows a
+//! different part of the view.
 
 use super::{AttackContext, MessageFate, Strategy};
 use quorate_core::base::NodeId;
@@ -9,12 +10,12 @@ use std::time::Duration;
 /// An attack that delays view-change traffic to some correct nodes.
 pub struct Parting {
     salt: u64,
-    /// Messages are late by up to so much.
+    /// The maximum delay of a message.
     late: Duration,
 }
 
 impl Parting {
-    /// By a little, or by more than anybody waits.
+    /// Picks a maximum delay of one or four timeouts at random.
     pub fn new(context: &mut AttackContext) -> Parting {
         let times = [1, 4][context.prng.below(2) as usize];
         Parting { salt: context.prng.next_u64(), late: context.options.request_timeout * times }

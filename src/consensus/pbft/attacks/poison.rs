@@ -1,11 +1,12 @@
-//! Poisoned state transfer: pieces that are not the certified state's, of another size, too few, or a byte at a time.
+//! Attack on state transfer: snapshot chunks with wrong content, a wrong total size, too few bytes, or one
+//! byte at a time.
 
 use super::{AttackContext, Outbound, Strategy};
 use quorate_core::base::{Body, Stamp};
 use quorate_core::wire::Message as Any;
 use quorate_core::wire::pbft::Message;
 
-/// So many bytes at the beginning of a state are left alone when one of it is changed.
+/// How many bytes at the start of a snapshot are spared when a byte is flipped.
 const HEADER: u64 = 48;
 
 /// An attack that corrupts state transfer.
@@ -14,20 +15,20 @@ pub struct PoisonedState {
 }
 
 impl PoisonedState {
-    /// Draws a variant of the attack from the scene's generator.
+    /// Picks a random variant of the attack.
     pub fn new(context: &mut AttackContext) -> PoisonedState {
         PoisonedState { how: [0, 0, 1, 2, 3, 4][context.prng.below(6) as usize] }
     }
 }
 
 impl Strategy for PoisonedState {
-    fn twist(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
+    fn rewrite(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
         if let Any::Pbft(Message::Chunk { offset, total, body, stamp, .. }) = &mut said.message {
             let mut bytes = body.bytes().to_vec();
-            // What comes first says what the rest is.
+            // The header describes the rest of the snapshot.
             let header = HEADER.saturating_sub(*offset).min(bytes.len() as u64);
             match self.how {
-                // So that what comes of it is a state, and not this one.
+                // Flip a bit after the header, so that the result is a well-formed but different snapshot.
                 0 if header < bytes.len() as u64 => {
                     let at = header + context.prng.below(bytes.len() as u64 - header);
                     bytes[at as usize] ^= 1;

@@ -1,5 +1,5 @@
-//! Replays: what was once said rightly comes again when it is wrong. Links let no frame in twice, so only what the liars said
-//! themselves, and what carries its author's signature, can.
+//! Replay attack: once valid messages are sent again later. Connections reject repeated frames, so the
+//! attackers can replay only their own messages and those that carry their author's signature.
 
 use super::{AttackContext, MessageFate, Outbound, Strategy, outbound};
 use quorate_core::base::NodeId;
@@ -7,19 +7,19 @@ use quorate_core::wire::pbft::Message;
 use quorate_core::wire::{Message as Any, forward};
 use std::collections::VecDeque;
 
-/// So many words and requests are remembered.
+/// How many messages are remembered for replay.
 const KEPT_MAX: usize = 64;
 
 /// An attack that resends old messages.
 pub struct Replaying {
     kept: VecDeque<Message>,
     own: VecDeque<Outbound>,
-    /// Of a hundred messages, so many are followed by an old one.
+    /// The percentage of messages that are followed by an old one.
     often: u64,
 }
 
 impl Replaying {
-    /// Often, or now and then.
+    /// Picks a high or a low rate at random.
     pub fn new(context: &mut AttackContext) -> Replaying {
         Replaying {
             kept: VecDeque::new(),
@@ -37,7 +37,7 @@ impl Replaying {
 }
 
 impl Strategy for Replaying {
-    fn twist(&mut self, context: &mut AttackContext, said: Outbound, out: &mut Vec<Outbound>) {
+    fn rewrite(&mut self, context: &mut AttackContext, said: Outbound, out: &mut Vec<Outbound>) {
         if let Any::Pbft(_) = said.message {
             self.own.push_back(said.clone());
             if KEPT_MAX < self.own.len() {

@@ -1,5 +1,6 @@
-//! Requests that their client never made, and the big-MAC client: one whose request some replicas can check and others cannot (Clement
-//! and others, NSDI 2009, 3). Here a request is signed, so what the primary cannot pass on it must not assign either.
+//! Attack with forged client requests, including the big-MAC client, whose request only some replicas can
+//! verify (Clement and others, NSDI 2009, 3). Requests are signed here, so a primary must not assign one that
+//! its backups could not verify.
 
 use super::{AttackContext, Outbound, Strategy, outbound};
 use quorate_core::base::{Body, NodeId, Origin};
@@ -9,15 +10,15 @@ use quorate_core::wire::{Batch, Entry, EntryKind, Message as Any, forward};
 
 /// An attack that forges client requests.
 pub struct ForgedRequests {
-    /// A primary puts words into the mouths of others' clients.
+    /// As primary, the attacker proposes batches forged in the name of other nodes' clients.
     invents: bool,
-    /// Of a hundred messages heard, so many are followed by a forged request.
+    /// The percentage of overheard messages that trigger a forged request.
     often: u64,
     sequence: u64,
 }
 
 impl ForgedRequests {
-    /// Draws a variant of the attack from the scene's generator.
+    /// Picks a random variant of the attack.
     pub fn new(context: &mut AttackContext) -> ForgedRequests {
         let prng = &mut context.prng;
         ForgedRequests {
@@ -27,11 +28,11 @@ impl ForgedRequests {
         }
     }
 
-    /// A batch of a node's clients, whoever makes it.
+    /// Invents a batch in the name of `node`, with an invalid signature.
     fn invent(&mut self, context: &mut AttackContext, node: NodeId) -> Batch {
         self.sequence += 1;
         let body = Body::new(context.prng.next_u64().to_le_bytes().to_vec().into());
-        // A lane of its own: what the replica of a corrupted node's own front has sent stays what it was.
+        // A corrupted node uses a separate request stream, so that its real clients' batches are unaffected.
         let lane = if context.corrupted.contains(node) { 7 } else { 0 };
         let origin = Origin { node, lane, boot: 1 };
         let sequence = self.sequence + context.prng.below(8);
@@ -41,7 +42,7 @@ impl ForgedRequests {
 }
 
 impl Strategy for ForgedRequests {
-    fn twist(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
+    fn rewrite(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
         match &mut said.message {
             Any::Pbft(Message::PrePrepare { proposals, view, signature })
                 if self.invents && context.prng.chance(1, 3) =>
@@ -59,7 +60,7 @@ impl Strategy for ForgedRequests {
                 let message = Message::PrePrepare { view, proposals, signature };
                 out.push(outbound(said.from, said.to, context.signed(said.from, message)));
             }
-            // Its own clients' requests: for some receivers the signature is no good.
+            // For its own clients' requests, the attacker sends some receivers an invalid signature.
             Any::Forward(forward::Message::Batch { batch, .. }) => {
                 if context.prng.chance(1, 2) {
                     batch.signature = Signature([9; 64]);
@@ -78,7 +79,7 @@ impl Strategy for ForgedRequests {
         let victim = if is_own { from } else { context.any_correct() };
         let mut batch = self.invent(context, victim);
         if is_own && context.prng.chance(1, 2) {
-            // Signed well, and another one for each receiver.
+            // The batch is validly signed, but each receiver gets a different one.
             batch.signature = context.sign(from, &signed_batch(context.group, &batch));
         }
         out.push(outbound(from, to, Message::Request { batch }));

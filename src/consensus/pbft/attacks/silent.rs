@@ -1,4 +1,4 @@
-//! Silence: crashed for some, well for others.
+//! Attacks by omission: a node appears crashed to some peers and healthy to others.
 
 use super::{AttackContext, Outbound, Strategy};
 use quorate_core::base::{NodeId, NodeSet};
@@ -6,23 +6,24 @@ use quorate_core::limits::is_client;
 use quorate_core::wire::Message as Any;
 use quorate_core::wire::pbft::Message;
 
-/// Nothing is said to anybody, native clients included.
+/// An attack that sends nothing to anybody, including native clients.
 pub struct Mute;
 
 impl Strategy for Mute {
-    fn twist(&mut self, _: &mut AttackContext, _: Outbound, _: &mut Vec<Outbound>) {}
+    fn rewrite(&mut self, _: &mut AttackContext, _: Outbound, _: &mut Vec<Outbound>) {}
 }
 
 /// An attack that withholds messages from some nodes, or all messages of one kind.
 pub struct Silent {
-    /// To whom nothing is said.
+    /// The nodes that get no messages.
     to: NodeSet,
-    /// Which kind is said to nobody.
+    /// The kind of message that no node gets.
     kind: Option<u8>,
 }
 
 impl Silent {
-    /// As many as may be faulty are told nothing: those who are told make a quorum without them. Or all are told all but one thing.
+    /// Either sends nothing to `f` correct nodes, so that the rest still form a quorum, or withholds one kind
+    /// of message from all nodes.
     pub fn to_some(context: &mut AttackContext) -> Silent {
         if context.prng.chance(1, 2) {
             return Silent { to: NodeSet::default(), kind: Some(context.prng.below(KINDS) as u8) };
@@ -34,14 +35,14 @@ impl Silent {
         }
         Silent { to, kind: None }
     }
-    /// Native clients as well, where somebody is: who waits for a quorum's replies then needs the victims' (Berger, Reiser and Bessani, SRDS
-    /// 2021).
+    /// Whether `to` gets no messages. If any node is left out, native clients are too, so that they need the
+    /// victims' replies for a quorum (Berger, Reiser and Bessani, SRDS 2021).
     fn is_kept_from(&self, to: NodeId) -> bool {
         self.to.contains(to) || (!self.to.is_empty() && is_client(to))
     }
 }
 
-/// Kinds of messages that can be left out.
+/// The number of message kinds that can be withheld.
 const KINDS: u64 = 8;
 
 fn kind_of(message: &Any) -> Option<u8> {
@@ -65,7 +66,7 @@ fn kind_of(message: &Any) -> Option<u8> {
 }
 
 impl Strategy for Silent {
-    fn twist(&mut self, _: &mut AttackContext, send: Outbound, out: &mut Vec<Outbound>) {
+    fn rewrite(&mut self, _: &mut AttackContext, send: Outbound, out: &mut Vec<Outbound>) {
         let is_left_out = self.kind.is_some() && kind_of(&send.message) == self.kind;
         if !self.is_kept_from(send.to) && !is_left_out {
             out.push(send);

@@ -12,7 +12,7 @@ pub struct Slow {
 }
 
 impl Slow {
-    /// By a part of what the group bears.
+    /// Picks a delay of 30%, 60% or 80% of the timeout at random.
     pub fn new(context: &mut AttackContext) -> Slow {
         let tenths = [3, 6, 8][context.prng.below(3) as usize];
         Slow { delay: context.options.request_timeout * tenths / 10 }
@@ -20,7 +20,7 @@ impl Slow {
 }
 
 impl Strategy for Slow {
-    fn twist(&mut self, _: &mut AttackContext, mut send: Outbound, out: &mut Vec<Outbound>) {
+    fn rewrite(&mut self, _: &mut AttackContext, mut send: Outbound, out: &mut Vec<Outbound>) {
         if let Any::Pbft(Message::PrePrepare { .. }) = send.message {
             send.after += self.delay;
         }

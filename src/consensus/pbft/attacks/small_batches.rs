@@ -1,5 +1,6 @@
-//! Small batches: a primary that assigns one value a message, however many wait, so that everybody has more to read, to write and to answer.
-//! (What a slot holds is not its to choose: each origin makes its batches itself.)
+//! Attack in which the primary assigns one value per message, however many are waiting, so that all replicas
+//! have more to read, write and answer. It cannot split the batches themselves, because their submitters
+//! build them.
 
 use super::{AttackContext, Outbound, Strategy};
 use quorate_core::wire::Message as Any;
@@ -9,7 +10,7 @@ use quorate_core::wire::pbft::Message;
 pub struct SmallBatches;
 
 impl Strategy for SmallBatches {
-    fn twist(&mut self, context: &mut AttackContext, send: Outbound, out: &mut Vec<Outbound>) {
+    fn rewrite(&mut self, context: &mut AttackContext, send: Outbound, out: &mut Vec<Outbound>) {
         let Any::Pbft(Message::PrePrepare { view, proposals, signature }) = &send.message else {
             return out.push(send);
         };

@@ -1,4 +1,5 @@
-//! Votes that their collector can pass on, and that convince only some of those who get them.
+//! Attack with invalid MACs: the primary can forward the attacker's votes, but only some receivers can verify
+//! them.
 
 use super::{AttackContext, Outbound, Strategy, outbound};
 use quorate_core::base::NodeId;
@@ -8,12 +9,12 @@ use quorate_core::wire::pbft::{MacVotes, Message, Phase, vote_mac_input};
 
 /// An attack that sends votes whose MACs are valid for only some receivers.
 pub struct Spoiling {
-    /// For so many of the others the tags are right.
+    /// The MACs are valid for the nodes with ids up to this one.
     convinced: u64,
 }
 
 impl Spoiling {
-    /// Draws a variant of the attack from the scene's generator.
+    /// Picks a random variant of the attack.
     pub fn new(context: &mut AttackContext) -> Spoiling {
         let nodes = context.nodes as u64;
         Spoiling { convinced: context.prng.below(nodes) }
@@ -21,7 +22,7 @@ impl Spoiling {
 }
 
 impl Strategy for Spoiling {
-    fn twist(&mut self, context: &mut AttackContext, said: Outbound, out: &mut Vec<Outbound>) {
+    fn rewrite(&mut self, context: &mut AttackContext, said: Outbound, out: &mut Vec<Outbound>) {
         let (phase, view, votes) = match said.message {
             Any::Pbft(Message::Prepare { view, ref votes }) => (Phase::Prepare, view, votes.clone()),
             Any::Pbft(Message::Commit { view, ref votes }) => (Phase::Commit, view, votes.clone()),

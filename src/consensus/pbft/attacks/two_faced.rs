@@ -1,4 +1,5 @@
-//! Votes that differ from receiver to receiver: each hears what it wants, something else, the same twice, or all at once.
+//! Attack with votes that differ between receivers. Each gets the vote that it expects, a different one, a
+//! duplicate, or both phases at once.
 
 use super::{AttackContext, Outbound, Strategy, outbound};
 use quorate_core::base::Digest;
@@ -7,16 +8,16 @@ use quorate_core::wire::pbft::{Message, Vote};
 
 /// An attack that sends different votes to different receivers.
 pub struct TwoFaced {
-    /// Of ten votes, so many come twice.
+    /// How many vote messages out of ten are sent twice.
     repeats: u64,
-    /// Of ten votes, so many name another value.
+    /// How many votes out of ten name another value.
     forgeries: u64,
-    /// Of ten votes heard, so many are echoed to all at once by all liars, in both phases.
+    /// How many overheard votes out of ten all attackers echo at once, in both phases.
     echoes: u64,
 }
 
 impl TwoFaced {
-    /// Draws a variant of the attack from the scene's generator.
+    /// Picks a random variant of the attack.
     pub fn new(context: &mut AttackContext) -> TwoFaced {
         let of_ten = |context: &mut AttackContext| [0, 3, 10][context.prng.below(3) as usize];
         TwoFaced { repeats: of_ten(context), forgeries: of_ten(context).min(3), echoes: of_ten(context) }
@@ -32,7 +33,7 @@ impl TwoFaced {
 }
 
 impl Strategy for TwoFaced {
-    fn twist(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
+    fn rewrite(&mut self, context: &mut AttackContext, mut said: Outbound, out: &mut Vec<Outbound>) {
         if let Any::Pbft(Message::Prepare { votes, .. } | Message::Commit { votes, .. }) = &mut said.message {
             self.turn(context, votes);
             if context.prng.chance(self.repeats, 10) {
@@ -63,7 +64,7 @@ impl Strategy for TwoFaced {
         if !context.prng.chance(self.echoes, 10) {
             return;
         }
-        // Whoever accepted it is told at once that all liars have, and that they know it prepared.
+        // One correct node at once gets both a prepare and a commit from every attacker.
         let to = context.any_correct();
         for attacker in context.corrupted.iter() {
             out.push(outbound(attacker, to, Message::Prepare { view, votes: votes.clone() }));

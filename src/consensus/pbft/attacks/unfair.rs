@@ -1,5 +1,5 @@
-//! The unfair primary: all are served as they should be but one, a node or a native client, whose requests are ordered never, or just before
-//! anybody loses patience (RBFT, Aublin and others, ICDCS 2013).
+//! Attack by an unfair primary. It serves all nodes and native clients normally except one, whose requests it
+//! orders never or just before the timeout (RBFT, Aublin and others, ICDCS 2013).
 
 use super::{AttackContext, MessageFate, Strategy};
 use quorate_core::base::NodeId;
@@ -9,14 +9,14 @@ use quorate_core::wire::{Message as Any, forward};
 
 /// An attack in which the primary starves one node or native client.
 pub struct Unfair {
-    /// Whoever asks first.
+    /// The first correct node or client that sends a request.
     victim: Option<NodeId>,
-    /// What becomes of its requests.
+    /// The fate of the victim's requests.
     fate: MessageFate,
 }
 
 impl Unfair {
-    /// In one of two ways.
+    /// Chooses at random between delaying and dropping the victim's requests.
     pub fn new(context: &mut AttackContext) -> Unfair {
         let late = MessageFate::Hold(context.options.request_timeout * 7 / 8);
         Unfair { victim: None, fate: if context.prng.chance(1, 2) { late } else { MessageFate::Lose } }

@@ -1,4 +1,5 @@
-//! What a liar may ask for as often as it likes must not cost a correct replica more than it costs the liar.
+//! Tests of catching up in PBFT. A request that a Byzantine replica can repeat at will must not cost a
+//! correct replica more than it costs the attacker.
 
 use super::super::{Options, Setup};
 use super::*;
@@ -10,7 +11,7 @@ use quorate_core::wire::pbft::{EpochCertificate, Status};
 
 const ATTACKER: NodeId = NodeId(3);
 
-/// One of four, in a view in which this many slots are assigned to empty values.
+/// Replica `me` of four, in a view in which `slots` slots are assigned empty values.
 fn replica(me: u8, slots: u64) -> (Pbft, Outbox) {
     let members = (1..=4).map(NodeId).collect();
     let options = Options { sign_pre_prepares: false, ..Options::default() };
@@ -37,26 +38,27 @@ fn replica(me: u8, slots: u64) -> (Pbft, Outbox) {
     (replica, out)
 }
 
-/// Says, as the liar, that nothing was executed there; how many of the answer's messages are such.
-fn ask(replica: &mut Pbft, now: Instant, out: &mut Outbox, is_such: fn(&Message) -> bool) -> usize {
+/// Sends the attacker's status, which claims that it has executed nothing. Returns how many messages of the
+/// answer match `is_match`.
+fn ask(replica: &mut Pbft, now: Instant, out: &mut Outbox, is_match: fn(&Message) -> bool) -> usize {
     let message = Message::Status(Status { bodies: true, ..Status::at(View(0), Slot::ZERO) });
     replica.step(now, Input::Receive { from: ATTACKER, message }, out);
-    count(out, is_such)
+    count(out, is_match)
 }
-fn count(out: &mut Outbox, is_such: fn(&Message) -> bool) -> usize {
-    let is_such = |send: &crate::Send| match &send.message {
-        quorate_core::wire::Message::Pbft(message) => is_such(message),
+fn count(out: &mut Outbox, is_match: fn(&Message) -> bool) -> usize {
+    let is_match = |send: &crate::Send| match &send.message {
+        quorate_core::wire::Message::Pbft(message) => is_match(message),
         _ => false,
     };
-    out.sends.drain(..).filter(is_such).count()
+    out.sends.drain(..).filter(is_match).count()
 }
-fn lose(replica: &mut Pbft, now: Instant, out: &mut Outbox, is_such: fn(&Message) -> bool) -> usize {
+fn lose(replica: &mut Pbft, now: Instant, out: &mut Outbox, is_match: fn(&Message) -> bool) -> usize {
     replica.step(now, Input::Lost { peer: ATTACKER }, out);
-    count(out, is_such)
+    count(out, is_match)
 }
 
 #[test]
-fn votes_are_told_again_after_a_pause_or_where_a_link_was_lost_once() {
+fn votes_are_resent_after_a_pause_or_once_after_a_reconnection() {
     let is_vote = |message: &Message| matches!(message, Message::Prepare { .. });
     let (mut replica, mut out) = replica(2, 3);
     let (soon, later) =
@@ -105,13 +107,13 @@ fn the_log_is_kept_for_a_lagging_peer_within_limits() {
         [compacted_after(21, 256 << 20, 0), compacted_after(21, 0, 19), compacted_after(21, 0, 21)],
         [18, 19, 21]
     );
-    // Twice a state of 1 GiB covers 20 intervals of 100 MiB.
+    // The log may be twice the state's 1 GiB, which covers 20 intervals of 100 MiB.
     (22..=50)
         .for_each(|snapshot| assert_eq!(compacted_after(snapshot, 100 << 20, 21), 21.max(snapshot - 20)));
 }
 
 #[test]
-fn who_loses_its_link_again_and_again_is_not_told_all_that_is_open_each_time() {
+fn repeated_reconnections_do_not_resend_all_open_slots_each_time() {
     let is_proposal = |message: &Message| matches!(message, Message::PrePrepare { .. });
     let (mut replica, mut out) = replica(1, 3);
     assert_eq!(ask(&mut replica, Instant::ZERO, &mut out, is_proposal), 0, "they are on their way");
@@ -122,11 +124,11 @@ fn who_loses_its_link_again_and_again_is_not_told_all_that_is_open_each_time() {
 }
 
 #[test]
-fn an_own_state_is_signed_once_a_key() {
+fn a_checkpoint_is_signed_once_per_key() {
     let (mut replica, mut out) = replica(2, 0);
     let vote = Vote { slot: Slot(512), digest: Digest([5; 32]) };
     let mut say = |replica: &mut Pbft| {
-        replica.say_checkpoint(Target::Others, vote, &mut out);
+        replica.send_checkpoint(Target::Others, vote, &mut out);
         out.sends.pop().expect("it is said").message
     };
     let first = say(&mut replica);
@@ -137,7 +139,7 @@ fn an_own_state_is_signed_once_a_key() {
 }
 
 #[test]
-fn the_same_charters_are_shown_again_after_a_pause_and_later_ones_at_once() {
+fn the_same_epoch_certificates_are_resent_after_a_pause_and_later_ones_at_once() {
     let (mut replica, mut out) = replica(2, 0);
     for epoch in 1..=12 {
         let membership = Membership { epoch, ..Membership::default() };

@@ -1,4 +1,4 @@
-//! In a post-quantum cluster, a statement with only a valid Ed25519 signature counts for nothing.
+//! Tests that in a post-quantum cluster, a statement with only a valid Ed25519 signature counts for nothing.
 
 use super::tests::{accusation, said, tell};
 use super::*;
@@ -61,7 +61,7 @@ fn checkpoints_and_the_evidence_made_of_them_need_cosignatures() {
 }
 
 #[test]
-fn assignments_convict_a_primary_only_with_cosignatures() {
+fn assignments_prove_a_primary_faulty_only_with_cosignatures() {
     let proposals = |value| {
         let votes = vec![Vote { slot: Slot(1), digest: Digest([value; 32]) }];
         let HybridSignature { classical, cosignature } =

@@ -1,4 +1,4 @@
-//! Replicas of a group of which some lie, told by hand what they hear.
+//! Tests of PBFT's proofs of faults. Each test feeds individual replicas with messages from Byzantine peers.
 
 use super::super::checkpoint::EMPTY;
 use super::*;
@@ -27,7 +27,7 @@ fn replica_with(me: u8, nodes: u8, options: Options) -> Pbft {
     Pbft::new(setup, Instant::ZERO)
 }
 
-/// Tells a replica something and ends the burst.
+/// Delivers a message to a replica and ends its turn.
 pub(super) fn tell(replica: &mut Pbft, from: u8, message: Message) -> Outbox {
     let mut out = Outbox::default();
     out.enter(GROUP_ONE);
@@ -36,7 +36,7 @@ pub(super) fn tell(replica: &mut Pbft, from: u8, message: Message) -> Outbox {
     replica.check();
     out
 }
-/// What it says to others, of the kind that `of` picks.
+/// The sent messages that `of` selects.
 pub(super) fn said<T>(out: &Outbox, of: impl Fn(&Message) -> Option<T>) -> Vec<T> {
     let message = |send: &crate::Send| match &send.message {
         Any::Pbft(message) => of(message),
@@ -48,7 +48,7 @@ pub(super) fn accusation(out: &Outbox) -> Option<Message> {
     said(out, |message| matches!(message, Message::Accuse { .. }).then(|| message.clone())).pop()
 }
 
-/// The first primary's assignment of slot 1, where the stamp stands for what it is.
+/// The first primary's pre-prepare for slot 1. Different timestamps make different values.
 fn pre_prepare(stamp: u64) -> Message {
     let entry = Entry { slot: Slot(1), stamp: Stamp(stamp), ..Entry::default() };
     let votes = [Vote { slot: Slot(1), digest: digest(&entry) }];
@@ -83,9 +83,9 @@ fn byzantine_node_detected_by_two_assignments_and_everybody_leaves_its_view() {
     assert!(out.fault_proofs.is_empty() && accusation(&out).is_none(), "once is enough");
 }
 
-/// Who stood still while the others were told.
+/// The peer was disconnected while the others received the proof.
 #[test]
-fn a_peer_whose_link_was_lost_is_told_again_of_what_convicts() {
+fn proofs_are_resent_to_a_peer_that_reconnects() {
     let mut two = replica(2, 4);
     let lost = |two: &mut Pbft| {
         let mut out = Outbox::default();
@@ -112,9 +112,9 @@ fn faults(out: Outbox) -> Vec<FaultKind> {
     out.faults.into_iter().map(|fault| fault.kind).collect()
 }
 
-/// One alone complains and works on; with another that does it leaves the view.
+/// A single backup complains but keeps working. Once a second one complains, it leaves the view.
 #[test]
-fn a_primary_that_signs_badly_is_found_out_although_it_does_its_work() {
+fn a_primary_with_invalid_signatures_is_detected_although_it_makes_progress() {
     for (signature, is_byzantine) in [(None, false), (Some(Signature([7; 64])), true)] {
         let mut two = replica(2, 4);
         tell(&mut two, 1, signature.map_or_else(|| pre_prepare(5), |signature| signed(5, signature)));
@@ -135,7 +135,7 @@ fn a_primary_that_signs_badly_is_found_out_although_it_does_its_work() {
 }
 
 #[test]
-fn a_primary_that_signs_badly_is_found_out_when_it_contradicts_itself_and_convicted_of_nothing() {
+fn equivocation_with_invalid_signatures_is_detected_but_yields_no_proof() {
     let mut two = replica(2, 4);
     assert_eq!(faults(tell(&mut two, 1, signed(5, Signature::NONE))), [FaultKind::BadSignature]);
     let out = tell(&mut two, 1, signed(5, Signature([7; 64])));
@@ -148,7 +148,7 @@ fn a_primary_that_signs_badly_is_found_out_when_it_contradicts_itself_and_convic
 }
 
 #[test]
-fn equivocating_primary_that_tells_each_half_another_story_is_convicted_by_its_own_words() {
+fn equivocating_primary_that_splits_the_group_is_proven_faulty_by_its_signatures() {
     let (mut two, mut three) = (replica(2, 4), replica(3, 4));
     let prepare = |out: &Outbox| {
         let of = |message: &Message| matches!(message, Message::Prepare { .. }).then(|| message.clone());
@@ -167,7 +167,7 @@ fn equivocating_primary_that_tells_each_half_another_story_is_convicted_by_its_o
 }
 
 #[test]
-fn slander_convicts_nobody_and_is_heard_once() {
+fn a_false_accusation_proves_nothing_and_is_verified_once() {
     let mut two = replica(2, 4);
     let proposals = |stamp| match pre_prepare(stamp) {
         Message::PrePrepare { view, proposals, signature } => {
@@ -203,7 +203,7 @@ fn slander_convicts_nobody_and_is_heard_once() {
 
 /// Keyrings hold the keys of native clients and of the operator too.
 #[test]
-fn what_clients_sign_convicts_neither_them_nor_a_member() {
+fn signatures_of_clients_prove_no_fault_of_a_client_or_member() {
     let clients = [64, 65, u8::MAX];
     let known = (1..=4).chain(clients).map(|node| (NodeId(node), key(node).public()));
     let signed_vote = |node, value| match checkpoint(node, value) {
@@ -225,7 +225,7 @@ fn what_clients_sign_convicts_neither_them_nor_a_member() {
 }
 
 #[test]
-fn lying_checkpoint_is_convicted_by_a_quorum_of_others_in_whatever_order_they_come() {
+fn a_false_checkpoint_is_proven_by_a_quorum_in_any_order_of_arrival() {
     for order in [[7, 2, 3, 4, 5, 6], [2, 3, 4, 5, 6, 7]] {
         let mut one = replica(1, 7);
         for node in order {
@@ -244,7 +244,7 @@ fn lying_checkpoint_is_convicted_by_a_quorum_of_others_in_whatever_order_they_co
 }
 
 #[test]
-fn a_new_view_that_its_view_changes_do_not_allow_convicts_its_primary() {
+fn an_unjustified_new_view_proves_its_primary_faulty() {
     let mut one = replica(1, 4);
     let mut new_view = NewView {
         view: View(1),
@@ -260,7 +260,7 @@ fn a_new_view_that_its_view_changes_do_not_allow_convicts_its_primary() {
     assert_eq!(one.view(), View(2), "the view of a convict is no view to wait for");
 }
 
-/// A beginning of view 1 that these have asked for.
+/// A new-view for view 1 with the view-changes of these nodes.
 fn begun_by(nodes: [u8; 3]) -> NewView {
     let change = |node| {
         let (view, stable, checkpoints) = (View(1), Slot::ZERO, vec![EMPTY]);
@@ -287,7 +287,7 @@ fn begun_by(nodes: [u8; 3]) -> NewView {
 }
 
 #[test]
-fn a_primary_that_begins_its_view_in_two_ways_is_convicted_by_both() {
+fn two_new_views_for_one_view_prove_the_primary_faulty() {
     let mut one = replica(1, 4);
     tell(&mut one, 2, Message::NewView(begun_by([1, 2, 3]).into()));
     assert_eq!((one.view(), kinds(&one).len()), (View(1), 0));
@@ -299,7 +299,7 @@ fn a_primary_that_begins_its_view_in_two_ways_is_convicted_by_both() {
 }
 
 #[test]
-fn who_says_two_things_of_who_follows_is_convicted() {
+fn two_different_epoch_votes_prove_their_signer_faulty() {
     let mut one = replica(1, 4);
     for value in [1, 2] {
         let (vote, members) = (Vote { slot: Slot(8), digest: Digest([1; 32]) }, Digest([value; 32]));
@@ -310,9 +310,10 @@ fn who_says_two_things_of_who_follows_is_convicted() {
     assert_eq!(kinds(&one), [(4, "two-successions")]);
 }
 
-/// By the members and keys of this epoch an honest beginning may look false, and an honest accuser's words as well.
+/// Under this epoch's members and keys, a correct new-view from another epoch may look invalid, and so may a
+/// correct accusation.
 #[test]
-fn words_of_another_epoch_convict_by_themselves_or_not_at_all_and_are_looked_at_once() {
+fn only_contradictions_count_as_proof_from_another_epoch_and_are_verified_once() {
     let mut one = replica(1, 4);
     let accuse = |one: &mut Pbft, proof| {
         let accusation = Accusation { group: GROUP_ONE, accused: NodeId(2), proof, cosignatures: Vec::new() };
@@ -328,7 +329,7 @@ fn words_of_another_epoch_convict_by_themselves_or_not_at_all_and_are_looked_at_
         SignedProposals { view, votes, signature, cosignature: Default::default() }
     };
     assert_eq!(accuse(&mut one, Proof::NewView(Box::new(new_view))), 0);
-    assert!(kinds(&one).is_empty() && one.evidence.untimely.is_empty(), "nobody has looked");
+    assert!(kinds(&one).is_empty() && one.evidence.from_other_epochs.is_empty(), "nobody has looked");
     let mut other = replica(1, 4);
     assert_eq!(accuse(&mut other, Proof::Proposals(proposals(1, 2), proposals(2, 2))), 0);
     assert_eq!(kinds(&other), [(2, "two-proposals")]);
@@ -341,7 +342,7 @@ fn words_of_another_epoch_convict_by_themselves_or_not_at_all_and_are_looked_at_
 }
 
 #[test]
-fn views_of_the_convicted_are_skipped_and_that_survives_a_restart() {
+fn views_of_a_faulty_replica_are_skipped_even_after_a_restart() {
     let mut one = replica(1, 7);
     for value in [1, 2] {
         tell(&mut one, 2, checkpoint(2, value));
@@ -360,7 +361,7 @@ fn views_of_the_convicted_are_skipped_and_that_survives_a_restart() {
 }
 
 #[test]
-fn more_convicts_than_the_group_can_bear_are_not_shunned() {
+fn no_view_is_skipped_if_more_than_f_replicas_are_proven_faulty() {
     let mut one = replica(1, 4);
     for node in [2, 3] {
         for value in [1, 2] {
@@ -375,11 +376,11 @@ fn more_convicts_than_the_group_can_bear_are_not_shunned() {
 
 const SIGN_PAUSE: Duration = Duration::from_millis(10);
 
-/// One of four in a group whose primary signs later.
+/// Replica `me` of four, in a group whose primary signs its assignments after sending them.
 fn later(me: u8) -> Pbft {
     replica_with(me, 4, Options { sign_pause: SIGN_PAUSE, ..Options::default() })
 }
-/// Lets a replica do what is due at a time.
+/// Lets a replica do the work that is due at `now`.
 fn at(replica: &mut Pbft, now: Instant) -> Outbox {
     let mut out = Outbox::default();
     out.enter(GROUP_ONE);
@@ -388,7 +389,7 @@ fn at(replica: &mut Pbft, now: Instant) -> Outbox {
     replica.check();
     out
 }
-/// It says where it stands.
+/// Fires the replica's status timer.
 fn look(replica: &mut Pbft) -> Outbox {
     let now = replica.peers.status_at();
     at(replica, now)
@@ -399,7 +400,7 @@ fn unsigned(stamp: u64) -> Message {
 fn shown(out: &Outbox) -> Vec<Message> {
     said(out, |message| matches!(message, Message::Shown { .. }).then(|| message.clone()))
 }
-/// What the first primary signs after it has assigned slot 1.
+/// The first primary's delayed signature on its assignment of slot 1.
 fn signed_later(stamp: u64) -> Message {
     let Message::PrePrepare { view, proposals, signature } = pre_prepare(stamp) else { unreachable!() };
     let votes = proposals.iter().map(|p| Vote { slot: p.entry.slot, digest: digest(&p.entry) }).collect();
@@ -411,7 +412,7 @@ fn signed_later(stamp: u64) -> Message {
 }
 
 #[test]
-fn a_primary_signs_many_assignments_at_once_and_again_for_whoever_asks() {
+fn a_primary_signs_many_assignments_at_once_and_again_on_request() {
     let (mut one, mut two) = (later(1), later(2));
     let assign = |one: &mut Pbft, now| {
         let mut out = Outbox::default();
@@ -430,7 +431,7 @@ fn a_primary_signs_many_assignments_at_once_and_again_for_whoever_asks() {
     pre_prepares.into_iter().for_each(|message| assert!(tell(&mut two, 1, message).faults.is_empty()));
     let at_once = shown(&at(&mut one, Instant::ZERO.after(SIGN_PAUSE)));
     assert_eq!(at_once.len(), 1);
-    // They are lost on their way.
+    // The signatures are lost in transit.
     let asks = (0..3).find_map(|_| shown(&look(&mut two)).pop()).expect("it asks");
     let again = shown(&tell(&mut one, 2, asks.clone()));
     assert_eq!(again, at_once);
@@ -441,7 +442,7 @@ fn a_primary_signs_many_assignments_at_once_and_again_for_whoever_asks() {
 }
 
 #[test]
-fn a_primary_that_keeps_its_signatures_back_is_complained_of_in_this_view() {
+fn backups_complain_in_this_view_about_a_primary_that_withholds_signatures() {
     let mut two = later(2);
     tell(&mut two, 1, unsigned(5));
     let mut asked = 0;
@@ -459,14 +460,14 @@ fn a_primary_that_keeps_its_signatures_back_is_complained_of_in_this_view() {
 }
 
 #[test]
-fn who_assigns_twice_before_it_signs_is_distrusted_or_convicted() {
+fn a_primary_that_equivocates_before_signing_is_distrusted_or_proven_faulty() {
     let mut two = later(2);
     tell(&mut two, 1, unsigned(5));
     let (view, slot) = (View(0), Slot(1));
     let second = faults(tell(&mut two, 1, unsigned(6)));
     assert_eq!(second, [FaultKind::Equivocates { view, slot }, FaultKind::BadSignature]);
     assert!(two.complains() && kinds(&two).is_empty());
-    // It signs both: to one backup, or to two that compare what they were told.
+    // The primary signs both values, for one backup, or for two that then compare them.
     tell(&mut two, 1, signed_later(5));
     tell(&mut two, 1, signed_later(6));
     assert_eq!(kinds(&two), [(1, "two-proposals")]);
@@ -482,7 +483,7 @@ fn who_assigns_twice_before_it_signs_is_distrusted_or_convicted() {
 }
 
 #[test]
-fn who_was_assigned_something_else_than_others_needs_no_signature_to_distrust_its_primary() {
+fn a_backup_that_got_a_different_value_distrusts_the_primary_without_a_signature() {
     let mut four = later(4);
     tell(&mut four, 1, unsigned(6));
     let Message::PrePrepare { view, proposals, .. } = unsigned(5) else { unreachable!() };
@@ -492,7 +493,7 @@ fn who_was_assigned_something_else_than_others_needs_no_signature_to_distrust_it
     assert!(!four.complains(), "one may lie");
     assert_eq!(faults(tell(&mut four, 3, prepare)), [FaultKind::Equivocates { view, slot }]);
     assert!(four.complains());
-    // Or it hears of it only when that is decided.
+    // Here the backup learns of the other value only when it is decided.
     let mut four = later(4);
     tell(&mut four, 1, unsigned(6));
     let commit = Message::Commit { view, votes: vec![Vote { slot, digest: digest(&proposals[0].entry) }] };

@@ -1,6 +1,8 @@
-//! A start from a log that several nodes have written in turn, as the representatives of a region do (`hierarchical`).
+//! Restarts a PBFT replica from a log that several nodes have written one after another, as the
+//! representatives of a region do (`hierarchical`).
 //!
-//! A node's own snapshot may be older than such a log assumes: an earlier writer may have fetched a state that this node lacks.
+//! A node's own snapshot may be older than such a log assumes, because an earlier writer may have fetched a
+//! state that this node lacks.
 
 use super::{EMPTY, Pbft, Replay, Setup};
 use crate::RecoveryError;
@@ -8,7 +10,8 @@ use crate::pbft::ViewTimeout;
 use quorate_core::base::{Instant, Origin, Slot, Stamp};
 
 impl Replay {
-    /// Forgets all that a floor at this slot removes from a log, so that a replay can run for as long as the node does.
+    /// Forgets everything that compaction at `up_to` removes from a log, so that a replay can run for as long
+    /// as the node does.
     pub(crate) fn compact(&mut self, up_to: Slot) {
         self.compacted = self.compacted.max(up_to);
         self.forget(up_to);
@@ -31,7 +34,8 @@ impl Pbft {
         replay.compacted = replay.compacted.min(snapshot.0);
         replay.states.retain(|slot, _| *slot <= reachable);
         if reachable < replay.stable.slot {
-            // The low watermark must not fall. The replica is then one that knows of a stable state and has yet to fetch it.
+            // The low watermark must not fall. So the replica starts as one that knows of a stable checkpoint
+            // and has yet to fetch its state.
             replay.passed = replay.passed.max(std::mem::replace(&mut replay.stable, EMPTY));
         }
         let compacted = replay.compacted;

@@ -1,4 +1,4 @@
-//! What a restart must not forget, told record by record.
+//! Tests of what a PBFT replica must remember across a restart, driven record by record.
 
 use super::*;
 use crate::{Fetch, Fetched, Input, Protocol};
@@ -16,7 +16,7 @@ fn options() -> Options {
 fn members() -> NodeSet {
     (1..=4).map(NodeId).collect()
 }
-/// The last of four.
+/// The setup of replica 4 of four.
 fn setup() -> Setup {
     let (members, keys) = (members(), Keyring::modelled(NodeId(4), members()));
     let (cluster, start_epoch, state) = Default::default();
@@ -32,7 +32,8 @@ fn setup() -> Setup {
         state,
     }
 }
-/// The first three want this view. All have come to the fourth slot, and so many of them have collected what lies below.
+/// A new-view from the first three replicas. All have reached slot 4, and `collected` of them have discarded
+/// the slots below it.
 fn new_view(view: View, collected: u8) -> Message {
     let (reached, none) = (Vote { slot: Slot(4), digest: Digest([4; 32]) }, Signature::NONE);
     let change = |node: u8| {
@@ -64,9 +65,10 @@ fn new_view(view: View, collected: u8) -> Message {
     Message::NewView(new_view.into())
 }
 
-/// It would else not tell of what it accepted above the lower window, which may be decided because all have (`fast`).
+/// Otherwise the replica would not report the values that it accepted above the lower window. They may have
+/// been decided on the fast path (`fast`).
 #[test]
-fn a_restart_lowers_no_water_mark_that_an_earlier_view_has_raised() {
+fn a_restart_keeps_the_watermark_that_an_earlier_view_has_raised() {
     let (mut replica, mut out) = (Pbft::new(setup(), Instant::ZERO), Outbox::default());
     out.enter(GROUP_ONE);
     for (view, collected) in [(View(1), 2), (View(2), 1)] {
@@ -96,7 +98,7 @@ impl Drop for Counted {
 
 const VALUE_BYTES: usize = 1000;
 
-/// What the log holds at a slot. Each reading makes it anew.
+/// The logged entry at `slot`. Each call allocates a new body.
 fn stored(slot: u64, held: &Arc<AtomicUsize>) -> Entry {
     held.fetch_add(VALUE_BYTES, Ordering::Relaxed);
     let bytes = Bytes::from_owner(Counted(vec![slot as u8; VALUE_BYTES], held.clone()));
@@ -105,9 +107,9 @@ fn stored(slot: u64, held: &Arc<AtomicUsize>) -> Entry {
     Entry { slot, stamp, kind, origin, sequence, min_pending: sequence, body, ..Entry::default() }
 }
 
-/// Snapshots come every so many slots, however large the values are.
+/// Snapshots are triggered by the number of slots, however large the values are.
 #[test]
-fn a_start_holds_a_part_of_a_log_that_is_longer_than_memory() {
+fn recovery_keeps_only_part_of_a_long_log_in_memory() {
     const SLOTS: u64 = 300;
     let (held, bytes_max) = (Arc::new(AtomicUsize::new(0)), 10 * VALUE_BYTES);
     let is_short = |what| {
@@ -131,7 +133,7 @@ fn a_start_holds_a_part_of_a_log_that_is_longer_than_memory() {
     let replica = Pbft::recover(setup, Instant::ZERO, (Slot::ZERO, Stamp::ZERO), replay);
     let (mut replica, mut out, mut applied) = (replica.expect("it is sound"), Outbox::default(), 0);
     out.enter(GROUP_ONE);
-    // What is decided meanwhile waits for its turn.
+    // Slots that are decided in the meantime wait behind the replayed ones.
     const LATER: u64 = 8;
     for from in [1, 2].map(NodeId) {
         let entries = (SLOTS + 1..=SLOTS + LATER).map(|slot| stored(slot, &held)).collect();

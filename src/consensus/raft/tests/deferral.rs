@@ -1,4 +1,4 @@
-//! Followers beyond the quorum get large entries later.
+//! Tests that a Raft leader defers large entries to the followers that its quorum does not need.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! A follower's promise, in one core.
+//! Tests of a Raft follower's lease promise, on a single core.
 
 use super::*;
 use crate::{LeaseCounts, ProtocolExt, ReadClock};

@@ -1,4 +1,4 @@
-//! Configurations in one core: refusals, recovery, joining and eligibility.
+//! Tests of Raft membership changes on a single core: refusals, recovery, joining and eligibility.
 
 use super::*;
 use crate::ReconfigError;
@@ -42,7 +42,7 @@ fn recovered(records: &[Record], snapshot: Mark, base: Base) -> Raft {
 }
 
 #[test]
-fn an_unfit_change_is_refused_with_its_reason() {
+fn an_invalid_change_is_refused_with_its_reason() {
     let mut bed = Bed::leader(Options::default());
     let first = changed(&initial(), |m| add_learner(m, D, 0));
     assert_eq!(

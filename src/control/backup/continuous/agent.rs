@@ -25,17 +25,18 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const TICK: Duration = Duration::from_secs(1);
-/// The pause between ticks while there is news, or somebody waits.
+/// The pause between ticks while there is news or a caller is waiting.
 const SHORT_TICK: Duration = Duration::from_millis(100);
 const POLL_PAUSE: Duration = Duration::from_millis(10);
 /// How long a node that is leaving waits for the reports of its peers.
 const LAST_REPORTS_WITHIN: Duration = Duration::from_millis(1500);
 const REPORTS_PER_TICK: usize = 12;
-/// Clients need most of the batches that a node may have in flight.
+/// This limit leaves most of a node's in-flight batches to clients.
 const BARRIERS_PER_TICK: usize = 128;
-/// In the data directory. With it, a cluster that starts again needs no new checkpoints.
+/// The file in the data directory that saves the backup's progress, so that a restarted cluster needs no new
+/// checkpoints.
 const PROGRESS_FILE: &str = "backup.progress";
-/// In the data directory, from a stop until the next start.
+/// The file in the data directory that exists from a stop of the backup until its next start.
 const STOPPED_FILE: &str = "backup.stopped";
 const SAVE_PERIOD: Duration = Duration::from_secs(5);
 
@@ -47,7 +48,7 @@ struct StopRecord {
     plan: Option<Plan>,
 }
 
-/// Stops the workers when it is dropped.
+/// A running backup. Dropping it stops the workers.
 struct Running {
     shipping: Arc<Shipping>,
     error: Option<String>,
@@ -63,7 +64,8 @@ impl Drop for Running {
 
 fn observe(ledger: &mut Ledger, directory: &Directory, now: u64) {
     let (me, latest) = (directory.config().node.id, directory.membership().latest());
-    // The store hands over a catalog before it counts that entry as applied. A witness has only the catalog to go by.
+    // The store publishes a catalog before it counts that entry as applied. A witness has only the catalog to
+    // go by.
     let has_first = latest.membership.nodes().without(latest.membership.witnesses).contains(me);
     let catalog_slot = if has_first { directory.latest().first().store.applied.get() } else { u64::MAX };
     let groups = directory.latest();
@@ -147,7 +149,8 @@ pub async fn run_with(status: Arc<quorate_replica::status::Status>, probe: Arc<d
     }
 }
 
-/// The first step of a node's orderly stop. An eventual group has only checkpoints, and a replica that drains can take none.
+/// The first step of a node's graceful shutdown: checkpoints its eventual groups. Such a group has no shipped
+/// log, and a draining replica cannot take a checkpoint.
 pub async fn before_drain(directory: &Directory) {
     let Some(shipping) = Shipping::of(directory) else { return };
     lock(&shipping.ledger).states_wanted_ms = now_ms();
@@ -155,7 +158,8 @@ pub async fn before_drain(directory: &Directory) {
     env::wait_until(directory.config().times.drain_within, POLL_PAUSE, async || is_done()).await;
 }
 
-/// The last step, once the node acknowledges no more writes. A snapshot may cover the entries that are only in memory.
+/// The last step of a graceful shutdown, once the node acknowledges no more writes: ships the entries that
+/// are only in memory, because a snapshot may already cover them.
 pub async fn after_drain(directory: &Directory) {
     let Some(shipping) = Shipping::of(directory) else { return };
     shipping.signals.stops.add();
@@ -168,7 +172,7 @@ fn warn(node: &Node, what: String) {
     node.status.audit.log(Event::Warning { what });
 }
 
-/// Returns whether that is a change.
+/// Stores the stop record in memory. Returns whether it has changed.
 fn remember_stop(node: &Node, record: Option<StopRecord>) -> bool {
     let (memory, stopped) = (&mut *node.status.health.lock(), record.as_ref().map(|it| it.stopped));
     memory.stopped_backup_plan = record.and_then(|it| it.plan);
@@ -187,7 +191,7 @@ async fn record_stop(node: &Node, directory: &Directory, record: Option<StopReco
     }
 }
 
-/// Without the file, a start only causes more checkpoints. So it is not synced.
+/// Writes the progress file without syncing, because losing it only causes more checkpoints.
 fn write_progress(path: &Path, mut report: Vec<u8>) -> io::Result<()> {
     report.extend(blake3::hash(&report).as_bytes());
     let mut file = fs::File::open_or_create(path, 0o600)?;
@@ -206,7 +210,7 @@ impl Running {
         {
             ledger.hear(now, me, report);
         }
-        // These may be of any age.
+        // Discard the queued reports, which may be of any age.
         directory.detection().mail.take(Topic::Backup);
         let shipping = Arc::new(Shipping::new(access.clone(), ledger));
         let running = Running { shipping: shipping.clone(), error: None, is_old: false, saved: env::now() };
@@ -287,7 +291,7 @@ impl Running {
     async fn close(&mut self, node: &Node) {
         let (shipping, began) = (self.shipping.clone(), env::now());
         let within = LAST_REPORTS_WITHIN + shipping.access.directory.config().times.drain_within;
-        // The reports that wait are from before.
+        // Consume the queued reports first, because they predate the shutdown.
         self.exchange(node);
         let leaving_ms = *lock(&shipping.ledger).leaving_ms.insert(now_ms() + 1);
         env::wait_until(LAST_REPORTS_WITHIN, SHORT_TICK, async || {

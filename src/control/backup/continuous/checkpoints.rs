@@ -1,4 +1,5 @@
-//! The worker that takes checkpoints. Between them it compares the records with the destination, and deletes what is too old.
+//! The worker that takes checkpoints. In between, it compares the ledger's records with the destination, and
+//! deletes objects that are too old.
 
 use super::client::DestinationClient;
 use super::compare::Comparer;
@@ -52,11 +53,11 @@ impl StateWorker {
 
     async fn round(&mut self, shipping: &Shipping) {
         let (mut due, mut is_waiting) = self.due(shipping);
-        // A delta needs its base, and the repair of a loss needs to know what is left.
+        // Compare first, because a delta needs its base, and repairing a loss needs to know what is left.
         if self.comparer.is_due(shipping, !due.is_empty()) {
             let outcome = self.comparer.run(&mut self.client).await;
             (due, is_waiting) = self.due(shipping);
-            // The error of a checkpoint stays until that is tried again.
+            // A checkpoint's error stays visible until that checkpoint is retried.
             if outcome.is_err() || !is_waiting {
                 self.client.note(outcome);
             }
@@ -80,9 +81,9 @@ impl StateWorker {
         let Some(baseline) = self.client.note(outcome) else {
             lock(&shipping.ledger).checkpoint_failed(group, now_ms());
             if 0 < checkpoint.parts {
-                // What is left of it would look like a missing link of the chain.
+                // Its leftover parts would look like a missing link of the chain, so start a new chain.
                 self.bases.remove(&group);
-                // Retention deletes what is left, but only after a day.
+                // Retention would delete the leftover parts too, but only after a day.
                 let _ = retention::delete(&mut self.client, &checkpoint).await;
             }
             return;
@@ -92,7 +93,8 @@ impl StateWorker {
         shipping.signals.news.ring();
     }
 
-    /// Fills in `checkpoint` as it goes. Returns what the next one needs to be a delta on it.
+    /// Takes a checkpoint, and fills in `checkpoint` as it goes. Returns what the next one needs to be a
+    /// delta on it.
     async fn take(
         &mut self,
         shipping: &Shipping,
@@ -143,7 +145,7 @@ impl StateWorker {
         self.client.put(&checkpoint.name(), Vec::new(), &[]).await.map(|()| baseline)
     }
 
-    /// Empties `bytes`.
+    /// Uploads `bytes` as the next part, and clears the buffer.
     async fn put_part(&mut self, checkpoint: &mut Checkpoint, bytes: &mut Vec<u8>) -> Result<(), Failure> {
         checkpoint.parts += 1;
         self.client.put(&checkpoint.part(checkpoint.parts - 1), Vec::new(), bytes).await?;

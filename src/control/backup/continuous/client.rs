@@ -18,9 +18,10 @@ pub(super) struct DestinationClient {
     pub shipping: Arc<Shipping>,
     job: Job,
     connection: Option<Connection>,
-    /// False after a failure, until the marker has been read again.
+    /// False after a failure, until the destination's marker object has been read again.
     is_claimed: bool,
-    /// The bytes of the last object. Fresh memory for each would cost as much in page faults as the encryption does.
+    /// The buffer of the last object. Allocating one per object would cost as much in page faults as the
+    /// encryption does.
     sealed: Vec<u8>,
 }
 
@@ -33,17 +34,17 @@ impl DestinationClient {
         self.shipping.worker(self.job)
     }
 
-    /// Whether requests cost money. Unknown before the first.
+    /// Whether requests cost money. Assumed true before the first request.
     pub fn is_metered(&self) -> bool {
         self.connection.as_ref().is_none_or(|it| !it.destination.is_directory())
     }
 
-    /// Has the next request check the marker first.
+    /// Makes the next request check the destination's marker object first.
     pub fn distrust(&mut self) {
         self.is_claimed = false;
     }
 
-    /// Gives back the memory that only a busy cluster needs.
+    /// Frees the memory that only a busy cluster needs.
     pub fn shrink(&mut self) {
         self.sealed = Vec::new();
     }
@@ -83,7 +84,7 @@ impl DestinationClient {
         outcome
     }
 
-    /// Makes one call of the destination.
+    /// Makes one request to the destination.
     pub async fn request<T>(
         &mut self,
         call: impl FnOnce(&Destination) -> Result<T, Failure>,
@@ -107,7 +108,7 @@ impl DestinationClient {
         self.request(|destination| destination.delete(name)).await
     }
 
-    /// Shows the outcome in the status.
+    /// Records the outcome in the status.
     pub fn note<T>(&self, outcome: Result<T, Failure>) -> Option<T> {
         self.shipping.failures.add(outcome.is_err().into());
         *lock(&self.worker().error) = outcome.as_ref().err().map(ToString::to_string);

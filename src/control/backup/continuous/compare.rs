@@ -1,8 +1,9 @@
 //! [`Comparer`]: finds the objects that the destination has lost.
 //!
-//! Requests to a bucket cost money, so it reads only names. Each node compares the marker, its description, and the checkpoints of the
-//! groups that it ships. The node that ships group 1 also counts the objects of the log, and reads headers only around a loss. The same
-//! listings serve retention. The pause after a listing grows with its length.
+//! Requests to a bucket cost money, so it reads only names. Each node checks the marker object that names the
+//! cluster, its own description, and the checkpoints of the groups that it ships. The node that ships group 1
+//! also counts the log objects, and reads headers only around a loss. The same listings serve retention. The
+//! pause after a listing grows with its length.
 
 use super::client::DestinationClient;
 use super::inventory::{Inventory, Key, key_of};
@@ -17,32 +18,32 @@ use std::ops::Range;
 
 const DIRECTORY_PAUSE_MS: u64 = 4000;
 const BUCKET_PAUSE_MS: u64 = 60_000;
-/// That is one request to a bucket in two seconds, as for the log.
+/// This amounts to one request to a bucket every two seconds, the same rate as for the log.
 const PAUSE_MS_PER_NAME: u64 = 2;
-/// A listing serves the checkpoints that begin within this time.
+/// A listing is reused for the checkpoints that begin within this time.
 const FRESH_MS: u64 = 1000;
 const RETRY_MS: u64 = 2000;
 const MARKER_PERIOD_MS: u64 = 24 * 3600 * 1000;
-/// Every group has a row within this time, while any node ships.
+/// While any node ships, every group has a row in some log object within this time.
 const NEIGHBOURS_MS: u64 = 4 * TAKEOVER_MS;
 
 type Records = SortedMap<u32, (Progress, bool)>;
 
 #[derive(Default)]
 pub(super) struct Comparer {
-    /// When the last comparison has ended, and whether it has failed.
+    /// When the last comparison ended. `has_failed` is its outcome.
     ended_ms: u64,
     has_failed: bool,
-    /// It has listed the checkpoints, which a node does only while it ships a group.
+    /// Whether the last comparison listed the checkpoints, which a node does only while it ships a group.
     has_listed: bool,
     log_due_ms: u64,
-    /// When this node has last written the marker.
+    /// When this node last wrote the marker object.
     marked_ms: u64,
     /// The checkpoints that can be restored, by group.
     intact: SortedMap<u32, Vec<Checkpoint>>,
-    /// Those that were ever listed, while their chain is.
+    /// Every checkpoint that was ever listed, for as long as its chain is listed.
     known: SortedSet<Key>,
-    /// The number of missing objects of each stretch whose loss has been examined.
+    /// The number of missing objects of each `Stretch` whose loss has been examined.
     examined: SortedMap<(u64, u8), u64>,
 }
 
@@ -79,12 +80,14 @@ impl Comparer {
         outcome
     }
 
-    /// Tells the ledger of a new checkpoint, and with it what a loss before has cost.
+    /// Records a new checkpoint in the ledger. If it repairs a loss, also records the gap that the loss has
+    /// left.
     pub fn checkpointed(&mut self, ledger: &mut Ledger, checkpoint: Checkpoint) {
         let (intact, now) = (self.intact.entry(checkpoint.group).or_default(), now_ms());
         intact.push(checkpoint);
         self.known.insert(key_of(&checkpoint));
-        // Otherwise the listing may lack a checkpoint that another node has just taken.
+        // Compare only after a loss, because the listing may otherwise lack a checkpoint that another node
+        // has just taken.
         let is_repair = ledger.record(checkpoint.group).is_some_and(|record| record.has_lost_objects());
         ledger.checkpointed(now, &checkpoint);
         if let Some(record) = ledger.record(checkpoint.group).filter(|_| is_repair) {
@@ -93,7 +96,7 @@ impl Comparer {
     }
 
     async fn compare(&mut self, client: &mut DestinationClient, shipping: &Shipping) -> Result<(), Failure> {
-        // Whatever the records name was written before the listings.
+        // Read the records first, so that everything that they name was written before the listings.
         let (records, stretches, retention_ms) = {
             let ledger = lock(&shipping.ledger);
             (ledger.records(now_ms()), ledger.stretches.all(), ledger.plan.retention_ms)
@@ -102,12 +105,12 @@ impl Comparer {
         let with_log = is_log_due && records.get(&GROUP_ONE.0).is_some_and(|(_, is_own)| *is_own);
         self.has_listed = records.values().any(|(_, is_own)| *is_own);
         let (inventory, log) = list(client, self.has_listed, with_log).await?;
-        let (earlier, severed) = (std::mem::take(&mut self.intact), self.take_stock(&inventory));
+        let (earlier, severed) = (std::mem::take(&mut self.intact), self.update_from_inventory(&inventory));
         let now = now_ms();
         for (id, (record, _)) in records.iter().filter(|(_, (_, is_own))| *is_own) {
             let (mut ledger, intact) = (lock(&shipping.ledger), self.intact_of(*id));
             ledger.compare_checkpoints(now, *id, record, intact);
-            // Retention deletes only the oldest.
+            // Retention deletes only the oldest checkpoints, so a newer one that is missing was lost.
             let is_lost =
                 |it: &&Checkpoint| intact.first().is_some_and(|first| first < *it) && !intact.contains(it);
             earlier
@@ -117,7 +120,8 @@ impl Comparer {
                 .filter(is_lost)
                 .for_each(|it| ledger.lost_checkpoint(now, it, intact));
         }
-        // A restore could not tell from their names that they are useless. A locked bucket may refuse.
+        // Delete deltas with a broken chain, because a restore could not tell from their names that they are
+        // useless. A locked bucket may refuse.
         for delta in severed.iter().filter(|it| records.get(&it.group).is_some_and(|(_, is_own)| *is_own)) {
             let _ = client.delete(&delta.name()).await;
         }
@@ -133,7 +137,7 @@ impl Comparer {
         } else if is_log_due {
             *lock(&shipping.retention_error) = None;
         }
-        // A node that has only begun, and ships nothing yet, has compared nothing.
+        // A node that has only just begun, and ships nothing yet, has compared nothing.
         let has_listened = lock(&shipping.ledger).has_listened(now);
         shipping.comparison_due_ms.set(if has_listened {
             due_after(inventory.parts.len())
@@ -147,8 +151,8 @@ impl Comparer {
         self.intact.get(&group).map_or(&[], Vec::as_slice)
     }
 
-    /// Sets `intact`. Returns the deltas whose chain lacks the name of a link.
-    fn take_stock(&mut self, inventory: &Inventory) -> Vec<Checkpoint> {
+    /// Sets `intact`. Returns the deltas whose chain has a missing checkpoint.
+    fn update_from_inventory(&mut self, inventory: &Inventory) -> Vec<Checkpoint> {
         let listed = SortedSet::from_iter(inventory.listed.iter().map(key_of));
         let ever = self.known.iter().copied().chain(inventory.part_counts().into_keys());
         let missing = SortedSet::from_iter(ever.filter(|key| !listed.contains(key)));
@@ -164,7 +168,8 @@ impl Comparer {
         severed
     }
 
-    /// Writes the marker again before a lifecycle rule can expire it, and deletes what is too old.
+    /// Rewrites the marker object before a lifecycle rule can expire it, and deletes objects that are too
+    /// old.
     async fn maintain(
         &mut self,
         client: &mut DestinationClient,
@@ -220,7 +225,8 @@ impl Comparer {
                 for hole in loss.holes(&mut rows, end.filter(|_| loss.objects.end == log.len())) {
                     ledger.lost_entries(now, id, hole, self.intact_of(id));
                 }
-                // The last entries of a group that is dropped by now leave no hole.
+                // Losing the last entries of a group that has since been dropped leaves no hole, so check for
+                // that separately.
                 if let Some((_, last)) = rows.last().filter(|(_, row)| end.is_none() && !row.is_dropped) {
                     ledger.found_gap(now, [last.through_ms, loss.to_ms]);
                 }
@@ -231,7 +237,8 @@ impl Comparer {
     }
 }
 
-/// Lists the checkpoints and the log if they are wanted, and has this node's description written if that is missing.
+/// Lists the checkpoints and the log if they are wanted, and requests this node's description if it is
+/// missing.
 async fn list(
     client: &mut DestinationClient,
     with_checkpoints: bool,
@@ -246,7 +253,7 @@ async fn list(
     if with_log {
         log = client.request(objects::list_log).await?;
     }
-    // Without its mount, a directory has listed nothing.
+    // A directory whose mount is missing lists as empty, so check the marker object again.
     client.distrust();
     let described = client.request(|destination| destination.list(NODES)).await?;
     if !described.contains(&client.shipping.access.directory.config().node.id.to_string()) {
@@ -262,7 +269,7 @@ fn count_objects(log: &[(u64, String)], stretch: &Stretch) -> u64 {
     within.filter(|(_, name)| node(name) == Some([stretch.node.into()])).count() as u64
 }
 
-/// Joins a row with the last if no entry lies between them, which keeps a group's list short.
+/// Merges a row with the previous one if no entry lies between them, which keeps a group's list short.
 fn add_row(rows: &mut Vec<(u64, Row)>, time: u64, row: Row) {
     match rows.last_mut().filter(|(_, last)| (last.first..=last.last + 1).contains(&row.first)) {
         Some((_, last)) => {
@@ -273,7 +280,7 @@ fn add_row(rows: &mut Vec<(u64, Row)>, time: u64, row: Row) {
     }
 }
 
-/// A time in which objects of the log are missing, and the listed objects around it.
+/// A time span in which log objects are missing, and the listed objects around it.
 struct Loss {
     from_ms: u64,
     to_ms: u64,
@@ -290,8 +297,8 @@ impl Loss {
         Loss { from_ms, to_ms, objects }
     }
 
-    /// The holes among a group's rows, each as the time up to which the log is whole, and the last missing slot. `end` is the slot that
-    /// the rows should reach.
+    /// The holes among a group's rows. Each is the time up to which the log is complete, and the last missing
+    /// slot. `end` is the slot that the rows should reach.
     fn holes(&self, rows: &mut [(u64, Row)], end: Option<u64>) -> Vec<(u64, u64)> {
         rows.arrange_by_key(|(_, row)| row.first);
         let earlier = rows.first().filter(|(time, _)| *time < self.from_ms);

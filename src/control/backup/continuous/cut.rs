@@ -1,7 +1,9 @@
-//! Chooses the last slot of each group for a restore, so that no effect is restored without its cause.
+//! Chooses the *cut* of a restore, the last slot of each group, so that no effect is restored without its
+//! cause.
 //!
-//! The groups' leaders have different clocks. So a cut by time alone could keep a transaction that has run in one partition, and lack
-//! its part in another. It could also keep the end of a resize, and lack keys that were copied before.
+//! The groups' leaders have different clocks. So a cut by time alone could keep a transaction that has run in
+//! one partition, but lack its part in another. It could also keep the end of a resize, but lack keys that
+//! were copied before.
 
 use super::SKEW_MS;
 use quorate_core::base::{GroupId, SortedMap};
@@ -9,7 +11,7 @@ use quorate_core::wire::{Entry, EntryKind};
 use quorate_resp::batch::Frames;
 use quorate_resp::coordination::{Id, Message, OPCODE, Part, Verb, decode_groups};
 
-/// Older transactions have reached all their groups.
+/// Transactions older than this have reached all their groups.
 const RECENT_MS: u64 = 6 * SKEW_MS;
 
 const COMMIT: u32 = u32::MAX;
@@ -17,15 +19,17 @@ const COMMIT: u32 = u32::MAX;
 /// The slots of a transaction's messages in one group.
 #[derive(Default)]
 struct Seen {
-    /// The first, with its time.
+    /// The slot and time of the first message.
     first: (u64, u64),
-    /// The number and the first slot of each step, in rising order. The commit counts as the step `COMMIT`.
+    /// The number and the first slot of each step, in ascending order. The commit counts as the step
+    /// `COMMIT`.
     steps: Vec<(u32, u64)>,
     groups: Vec<GroupId>,
 }
 
 impl Seen {
-    /// A node that takes a transaction over repeats its steps, and a repetition has no effect.
+    /// Records only the first occurrence of a step. A node that takes over a transaction repeats its steps,
+    /// and a repetition has no effect.
     fn add_step(&mut self, number: u32, slot: u64) {
         if self.steps.last().is_none_or(|(last, _)| *last < number) {
             self.steps.push((number, slot));
@@ -33,7 +37,7 @@ impl Seen {
     }
 }
 
-/// What matters of one group's entries.
+/// The information from one group's entries that determines its cut.
 #[derive(Default)]
 pub(crate) struct Scan {
     /// The last slot to restore.
@@ -121,7 +125,7 @@ mod tests {
 
     const UNTIL: u64 = 1_000_000;
 
-    /// Each message is its verb, its transaction, and its time after `UNTIL`.
+    /// Each message is its verb, its transaction, and its time relative to `UNTIL`.
     fn cut(logs: [&[(Verb, u8, i64)]; 2]) -> Vec<u64> {
         let part = Part {
             priority: 0,

@@ -13,13 +13,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Names the cluster. Without it nothing is written, so a mount that is missing does not fill the disk below it.
+/// The marker object, which names the cluster. Nothing is written without it, so a missing mount does not
+/// fill the disk below it.
 const MARKER: &str = "quorate-backup.json";
 const FORMAT: u64 = 1;
-/// A directory's file system keeps a twentieth free, up to this. That is more than a node's reserve on the same disk.
+/// A twentieth of a directory's file system is kept free, up to this. That is more than a node's reserve on
+/// the same disk.
 const SPARED_BYTES_MAX: u64 = 4 << 30;
 
-/// Where a continuous backup lies.
+/// Where a continuous backup is stored.
 pub struct Destination {
     address: String,
     place: Place,
@@ -51,13 +53,13 @@ pub fn simulate(store: Option<Arc<dyn SimulatedStore>>) {
 }
 
 impl Destination {
-    /// Whether a `--from` names one, and not a file.
+    /// Whether a `--from` argument names a destination rather than a backup file.
     pub fn is_named_by(text: &Path) -> bool {
         text.to_str().is_some_and(|text| text.contains("://"))
             || [MARKER, CHECKPOINTS].iter().any(|name| text.join(name).exists())
     }
 
-    /// Reads a directory, or `s3://BUCKET/PREFIX?endpoint=URL&region=NAME`. It makes no request.
+    /// Parses a directory path, or `s3://BUCKET/PREFIX?endpoint=URL&region=NAME`. Makes no request.
     pub fn parse(address: &str, credentials_file: Option<&Path>) -> Result<Destination, Failure> {
         if let Some(store) = SIMULATED.with_borrow(Clone::clone) {
             return Ok(Destination { address: address.into(), place: Place::Simulated(store) });
@@ -76,8 +78,8 @@ impl Destination {
         Ok(Destination { address: address.into(), place })
     }
 
-    /// Makes requests outlast an outage or throttling, as a restore should. `report` is told why a request waits.
-    /// Without this they fail within seconds, so that another node can take over.
+    /// Makes requests retry through an outage or throttling, as a restore should. `report` receives the
+    /// reason for each wait. Without this, requests fail within seconds, so that another node can take over.
     pub fn with_long_retries(mut self, report: impl Fn(&str) + Send + Sync + 'static) -> Destination {
         if let Place::Bucket(bucket) = &mut self.place {
             bucket.use_long_retries(Box::new(report));
@@ -97,7 +99,7 @@ impl Destination {
         if let Place::Simulated(store) = &self.place { store.latency() } else { Duration::ZERO }
     }
 
-    /// The destination is unreachable or refuses, which says nothing about the object.
+    /// The error for a destination that is unreachable or refuses, which says nothing about the object.
     fn failed(&self, action: &str, name: &str, error: io::Error) -> Failure {
         let cure = match error.kind() {
             io::ErrorKind::ReadOnlyFilesystem => {
@@ -123,7 +125,7 @@ impl Destination {
         Ok(marker["cluster"].as_str().map(String::from))
     }
 
-    /// Like `cluster`, for one that must hold a backup.
+    /// Like `cluster`, for a destination that must hold a backup.
     pub(crate) fn require_cluster(&self) -> Result<String, Failure> {
         let cure =
             "name what `quorate ctl backup start` was given, and a directory that every node has mounted";
@@ -131,7 +133,8 @@ impl Destination {
             .ok_or_else(|| failure(Kind::Usage, format!("{} has no {MARKER}; {cure}", self.address)))
     }
 
-    /// Fails unless it belongs to this cluster. With `may_take`, one that belongs to none becomes this cluster's.
+    /// Fails unless the destination belongs to this cluster. With `may_take`, a destination that belongs to
+    /// none becomes this cluster's.
     pub(crate) fn claim(&self, cluster: &str, may_take: bool) -> Result<(), Failure> {
         if may_take && self.cluster()?.is_none() {
             if let Place::Directory(root) = &self.place {
@@ -142,12 +145,14 @@ impl Destination {
         self.check_owner(&self.require_cluster()?, cluster)
     }
 
-    /// Like `claim`, for a running backup. It replaces a lost marker unless a mount may be missing, and returns whether it has.
+    /// Like `claim`, for a running backup. Replaces a lost marker object unless a mount may be missing, and
+    /// returns whether it did.
     pub(crate) fn reclaim(&self, cluster: &str) -> Result<bool, Failure> {
         if let Some(owner) = self.cluster()? {
             return self.check_owner(&owner, cluster).map(|()| false);
         }
-        // One object can get below a mount that vanishes while it is written.
+        // Require two non-empty folders, because one object can end up below a mount that vanishes while it
+        // is written.
         let is_used = |folder: &&str| self.list(folder).is_ok_and(|names| !names.is_empty());
         if self.is_directory() && [NODES, CHECKPOINTS, LOG].into_iter().filter(is_used).count() < 2 {
             let cure = "mount it, or if its volume is new, repeat `quorate ctl backup start --to` with it";
@@ -156,7 +161,7 @@ impl Destination {
         self.write_marker(cluster).map(|()| true)
     }
 
-    /// Makes the marker new in the eyes of a lifecycle rule.
+    /// Rewrites the marker object, so that a lifecycle rule does not expire it.
     pub(crate) fn renew_marker(&self, cluster: &str) -> Result<(), Failure> {
         self.claim(cluster, false).and_then(|()| self.write_marker(cluster))
     }
@@ -189,7 +194,7 @@ impl Destination {
         })
     }
 
-    /// The names in a folder, without it and in rising order.
+    /// The names in a folder, without the folder's prefix, in ascending order.
     pub(crate) fn list(&self, folder: &str) -> Result<Vec<String>, Failure> {
         let names = match &self.place {
             Place::Directory(root) => unless_missing(fs::list(&root.join(folder))).map(|paths| {

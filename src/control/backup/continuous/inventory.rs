@@ -1,4 +1,4 @@
-//! [`Inventory`]: which checkpoints of a destination have all their objects, as far as names tell.
+//! [`Inventory`]: which checkpoints of a destination have all their objects, judging by names alone.
 
 use super::objects::{Checkpoint, numbers};
 use quorate_core::base::{SortedMap, SortedSet};
@@ -12,7 +12,7 @@ pub(super) fn key_of(checkpoint: &Checkpoint) -> Key {
 
 #[derive(Default)]
 pub(crate) struct Inventory {
-    /// By group and time.
+    /// The checkpoints, ordered by group and time.
     pub listed: Vec<Checkpoint>,
     /// The names in the folder of parts.
     pub parts: Vec<String>,
@@ -28,7 +28,7 @@ impl Inventory {
         counts
     }
 
-    /// Those that have their parts, and so do the checkpoints that they are deltas on.
+    /// The checkpoints that have all their parts, and whose bases do too.
     pub fn complete(&self) -> Vec<Checkpoint> {
         let (counts, mut whole_chains) = (self.part_counts(), SortedSet::new());
         let is_complete = |it: &&Checkpoint| {
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_part_or_base_spoils_the_rest_of_its_chain_only() {
+    fn a_missing_part_or_base_invalidates_only_the_rest_of_its_chain() {
         let checkpoint =
             |taken_ms, root_ms| Checkpoint { taken_ms, root_ms, parts: 2, ..Checkpoint::default() };
         let all = [checkpoint(1, 1), checkpoint(2, 1), checkpoint(3, 1), checkpoint(4, 4), checkpoint(5, 4)];

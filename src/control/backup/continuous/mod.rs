@@ -1,10 +1,13 @@
-//! Continuous backup: the nodes ship their groups' checkpoints and entries to a directory or an S3 bucket, from which the state of any
-//! moment can be made again. `docs/internals/storage.md#continuous-backup` has the design and the objects.
+//! Continuous backup: the nodes ship their groups' checkpoints and log entries to a directory or an S3
+//! bucket, from which the state of any moment can be rebuilt. `docs/internals/storage.md#continuous-backup`
+//! describes the design and the objects.
 //!
-//! - `ledger` decides who ships what, without I/O. `agent` feeds it, and `routes` shows its status.
-//! - Two workers do the slow work, each on a thread of its own: `upload`, and `checkpoints` with `compare` and `retention`.
+//! - `ledger` decides which node ships what, without I/O. `agent` feeds it, and `routes` shows its status.
+//! - Two workers do the slow work, each on its own thread: `upload`, and `checkpoints` with `compare` and
+//!   `retention`.
 //! - [`Destination`] stores the `objects`.
-//! - `Timeline` finds out which moments they cover, and `control::offline::continuous` turns one into a backup file. `cut` keeps transactions whole.
+//! - `Timeline` computes which moments the objects cover, and `control::offline::continuous` turns one moment
+//!   into a backup file. `cut` keeps transactions whole.
 
 pub mod agent;
 mod checkpoints;
@@ -37,12 +40,13 @@ pub const PATH: &str = "/backup/continuous";
 /// How far the nodes' clocks may differ, in milliseconds.
 pub(crate) const SKEW_MS: u64 = 10_000;
 
-/// Checks what needs no access to the destination.
+/// Validates the parts of a plan that need no access to the destination.
 pub fn check_plan(plan: &Plan) -> Result<(), Failure> {
     objects::Recipients::parse(&plan.recipients).and_then(|_| Destination::parse(&plan.to, None)).map(drop)
 }
 
-/// A sentence if the backup has lost objects, is older than the plan allows, or was stopped within its retention time.
+/// A warning if the backup has lost objects, is older than the plan allows, or was stopped within its
+/// retention time.
 pub fn warning(status: &Status) -> Option<String> {
     let now = if status.now_ms == 0 { quorate_replica::status::audit::now_ms() } else { status.now_ms };
     if let Some(stopped) = status.stopped {

@@ -4,13 +4,14 @@
 //! nodes/POSITION                                         a `Description`
 //! log/TIME-NODE                                          the entries that the header's rows list, each row's as one LZ4 block
 //! checkpoints/GROUP-TIME-NODE-ROOT-SLOT-STAMP-PARTS      empty; it is written after its parts
-//! parts/GROUP-TIME-NODE-NUMBER                           a piece of a packed snapshot file (`snapshot_files::format`)
+//! parts/GROUP-TIME-NODE-NUMBER                           a part of a packed snapshot file (`snapshot_files::format`)
 //! dropped/GROUP-TIME                                     empty
 //!
 //! object   "QUOSHIP1" · length u32 · `Header` as JSON in an LZ4 block · checksum 32 · payload · checksum 32
 //! ```
-//! The first checksum is the BLAKE3 hash of the name and all bytes before it, and the second that of the first and the payload. Only the
-//! payload is encrypted, with age. So retention and most checks need no key.
+//!
+//! The first checksum is the BLAKE3 hash of the name and all bytes before it, and the second that of the
+//! first and the payload. Only the payload is encrypted, with age, so retention and most checks need no key.
 
 use super::super::deployment::Deployment;
 use super::{Destination, Failure, Kind, damaged, failure};
@@ -41,7 +42,7 @@ pub struct Header {
     pub rows: Vec<Row>,
 }
 
-/// The entries of one group in one object. Without any, `first` is `last + 1`.
+/// Describes the entries of one group in one log object. If there are none, `first` is `last + 1`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Row {
@@ -50,7 +51,7 @@ pub struct Row {
     pub last: u64,
     /// No later entry has this time or an earlier one.
     pub through_ms: u64,
-    /// The length of its block, and of the entries in that.
+    /// The compressed length of the row's block. `bytes` is the length of its entries.
     pub stored_bytes: u32,
     pub bytes: u32,
     /// The group was dropped at `through_ms`.
@@ -62,10 +63,10 @@ pub struct Row {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(crate) struct Checkpoint {
     pub group: u32,
-    /// It has every write that was acknowledged by then.
+    /// The checkpoint has every write that was acknowledged by this time.
     pub taken_ms: u64,
     pub node: u8,
-    /// When the full checkpoint was taken that begins its chain.
+    /// When the full checkpoint that begins its chain was taken.
     pub root_ms: u64,
     pub slot: u64,
     /// The time of its last entry.
@@ -97,7 +98,7 @@ impl Checkpoint {
     pub fn part(&self, number: u64) -> String {
         format!("{PARTS}/{}-{}-{}-{number}", self.group, self.taken_ms, self.node)
     }
-    /// Whether it may be `other`, or a delta on that.
+    /// Whether this checkpoint is `other`, or may be a delta on it.
     pub fn needs(&self, other: &Checkpoint) -> bool {
         (self.group, self.node, self.root_ms) == (other.group, other.node, other.root_ms)
             && other.taken_ms <= self.taken_ms
@@ -109,7 +110,7 @@ pub(crate) fn is_unusable(why: &Failure) -> bool {
     matches!(why.kind, Kind::Missing | Kind::CheckFailed)
 }
 
-/// The id of the cluster. `None` if the object that names it is missing from a backup.
+/// The id of the cluster. `None` if the backup lacks the object that names it.
 pub(crate) fn cluster(destination: &Destination) -> Result<Option<String>, Failure> {
     match destination.cluster()? {
         None if destination.list(CHECKPOINTS)?.is_empty() => destination.require_cluster().map(Some),
@@ -143,7 +144,7 @@ pub(crate) struct Recipients(Vec<Box<dyn age::Recipient + Send + Sync>>);
 impl Recipients {
     #[expect(deprecated, reason = "the keys that `age-keygen` makes by default are X25519")]
     pub fn parse(keys: &[String]) -> Result<Recipients, Failure> {
-        // The text is not repeated, because it may be the private key.
+        // The error does not repeat the text, because it may be the private key.
         let invalid = "a key to encrypt to is neither an X25519 public key (age1...) nor a post-quantum one (age1pq1...); \
                        pass all of the key that `quorate keygen --backup FILE` or `age-keygen` printed";
         let mut all = Recipients(Vec::new());
@@ -291,7 +292,7 @@ impl Identities {
         Ok((header, plain, bytes.len()))
     }
 
-    /// Like `check`, for a payload that is needed.
+    /// Like `check`, but fails if the payload cannot be decrypted.
     pub(crate) fn open(&self, destination: &Destination, name: &str) -> Result<(Header, Vec<u8>), Failure> {
         let (header, payload, _) = self.check(destination, name)?;
         Ok((

@@ -10,7 +10,7 @@ use quorate_replica::status::audit::now_ms;
 /// Parts without a checkpoint are those of an upload that has failed, once they are this old.
 const ORPHAN_MS: u64 = 24 * 3600 * 1000;
 
-/// The name goes first, so that no checkpoint lacks a part.
+/// Deletes a checkpoint. Its name is deleted first, so that no listed checkpoint lacks a part.
 pub(super) async fn delete(client: &mut DestinationClient, checkpoint: &Checkpoint) -> Result<(), Failure> {
     client.delete(&checkpoint.name()).await?;
     for part in 0..checkpoint.parts {
@@ -19,7 +19,7 @@ pub(super) async fn delete(client: &mut DestinationClient, checkpoint: &Checkpoi
     Ok(())
 }
 
-/// `intact` has the checkpoints of `inventory` that can be restored.
+/// Deletes the expired objects. `intact` has the checkpoints of `inventory` that can be restored.
 pub(super) async fn clean(
     client: &mut DestinationClient,
     inventory: &Inventory,
@@ -46,7 +46,7 @@ pub(super) async fn clean(
         let older = usable.partition_point(|it| it.taken_ms <= horizon);
         let kept = &usable[older.saturating_sub(1)..];
         bases.extend(kept.first().filter(|_| 0 < older).map(|base| (group, base.slot)));
-        // The newest goes first, so that no delta lacks its base.
+        // Delete the newest first, so that no delta lacks its base.
         for old in of_group
             .iter()
             .rev()

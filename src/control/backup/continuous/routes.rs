@@ -70,7 +70,7 @@ pub async fn check(context: &Context, request: &Request) -> Response {
     let try_all = move || -> Result<(), Failure> {
         Recipients::parse(&plan.recipients)?;
         let destination = Destination::parse(&plan.to, plan.credentials_file.as_deref())?;
-        // The directory of a running backup has vanished with its mount.
+        // Do not create the directory of a running backup, because it has then vanished with its mount.
         destination.claim(&cluster, may_create && !(is_running && destination.lacks_directory()))?;
         destination.put(&name, b"check")?;
         destination.list(NODES)?;
@@ -79,7 +79,7 @@ pub async fn check(context: &Context, request: &Request) -> Response {
     if let Err(why) = env::unblock_apart(move || try_all().map_err(std::io::Error::other)).await {
         return Response::text(409, format!("{why}\n"));
     }
-    // The volume may be a new one.
+    // Compare again, because the volume may be a new one.
     if let Some(shipping) = Shipping::of(&access.directory).filter(|_| is_running) {
         let requests = &shipping.signals.comparisons;
         requests.add();
@@ -91,7 +91,7 @@ pub async fn check(context: &Context, request: &Request) -> Response {
     Response::text(200, "")
 }
 
-/// There are none while it is off.
+/// The metrics of the continuous backup. There are none while it is off.
 pub struct Metrics(pub Directory);
 
 impl Metered for Metrics {

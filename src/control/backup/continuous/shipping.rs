@@ -11,7 +11,8 @@ use quorate_replica::status::audit::now_ms;
 use quorate_replica::sync::bell::Bell;
 use std::sync::{Arc, Mutex};
 
-/// A request that takes longer counts as a failure, and a checkpoint that waits so long gives up the memory that it holds.
+/// A request that takes longer counts as a failure, and a checkpoint that waits this long releases the memory
+/// that it holds.
 const STALL_MS: u64 = 120_000;
 
 #[derive(Clone, Copy)]
@@ -24,12 +25,12 @@ pub(super) enum Job {
 #[derive(Default)]
 pub(super) struct Worker {
     pub error: Mutex<Option<String>>,
-    /// When its request began; 0 between requests.
+    /// When the worker's current request began; 0 between requests.
     pub busy_ms: SharedCounter,
     pub sent_bytes: SharedCounter,
 }
 
-/// Work that one task asks of another, which may take several requests at once.
+/// Counts the requests that one task makes of another, which may serve several at once.
 #[derive(Default)]
 pub(super) struct Requests {
     wanted: SharedCounter,
@@ -43,7 +44,7 @@ impl Requests {
     pub fn is_pending(&self) -> bool {
         self.served.get() < self.wanted.get()
     }
-    /// Returns the value for `finish`.
+    /// Begins serving the pending requests. Returns the value to pass to `finish`.
     pub fn begin(&self) -> u64 {
         self.wanted.get()
     }
@@ -56,14 +57,15 @@ impl Requests {
 pub(super) struct Signals {
     /// Wakes the agent, which sends reports.
     pub news: Bell,
-    /// A round of the log, whether or not one is due.
+    /// Requests for an upload round, whether or not one is due.
     pub rounds: Requests,
-    /// A round that also writes this node's description.
+    /// Requests for an upload round that also writes this node's description.
     pub descriptions: Requests,
     pub comparisons: Requests,
-    /// Comparisons without which nothing is known about the destination.
+    /// Requests for comparisons that must finish before anything is known about the destination.
     pub doubts: Requests,
-    /// The node stops. The agent serves it by shipping the end of the log.
+    /// Requests to stop, because the node is shutting down. The agent serves them by shipping the end of the
+    /// log.
     pub stops: Requests,
 }
 
@@ -97,7 +99,7 @@ impl Shipping {
         }
     }
 
-    /// That of the running backup.
+    /// The shared state of the running backup, if any.
     pub fn of(directory: &Directory) -> Option<Arc<Shipping>> {
         let shipping: Arc<Shipping> =
             lock(&directory.storage().shipping).as_ref()?.upgrade()?.downcast().ok()?;
@@ -122,7 +124,7 @@ impl Shipping {
         self.is_stopped.get() != 0
     }
 
-    /// The marker was gone, so anything else may be too.
+    /// Marks the destination as unverified. Its marker object was gone, so anything else may be too.
     pub fn doubt(&self) {
         self.signals.doubts.add();
     }

@@ -1,4 +1,4 @@
-//! [`Timeline`]: which moments the checkpoints and rows of a backup cover, and how to get to one. It does no I/O.
+//! [`Timeline`]: which moments the checkpoints and log rows of a backup cover, and which objects restore a given moment. It does no I/O.
 
 use super::objects::{Checkpoint, Row};
 use super::{SKEW_MS, show_time};
@@ -9,13 +9,14 @@ const LAG_MS_USUAL: u64 = SKEW_MS / 2;
 /// A failover is over within this time.
 pub(crate) const LAG_MS_MAX: u64 = 6 * SKEW_MS;
 
-/// Spans of time with both ends, rising and apart.
+/// Disjoint time spans in ascending order. Both ends are inclusive.
 pub(crate) type Spans = Vec<[u64; 2]>;
 
 #[derive(Default)]
 struct Group {
     checkpoints: Vec<Checkpoint>,
-    /// By their first and last slots, each with the number of its object. Of equal ones, the one that reaches furthest.
+    /// The rows by first and last slot, each with the number of its object. Among equal rows, the latest
+    /// `through_ms` is kept.
     rows: BTreeMap<(u64, u64), (Row, usize)>,
     dropped_ms: Option<u64>,
     is_eventual: bool,
@@ -24,13 +25,14 @@ struct Group {
 #[derive(Default)]
 pub(crate) struct Timeline(BTreeMap<u32, Group>);
 
-/// A checkpoint, or else the empty state, and the entries that follow it without a hole.
+/// The objects that restore a group: a checkpoint or else the empty state, and the entries that follow it
+/// without a hole.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Route {
     pub checkpoint: Option<Checkpoint>,
     /// Each with the number of its object.
     pub rows: Vec<(Row, usize)>,
-    /// They have all entries up to this time.
+    /// The route has all entries up to this time.
     pub through_ms: u64,
 }
 
@@ -44,7 +46,7 @@ impl Route {
 /// A group whose newest state is older than other objects of the backup.
 pub(crate) struct Shortfall {
     pub text: String,
-    /// Objects are missing. Otherwise the group may only have been shipped late.
+    /// Whether objects are missing. Otherwise the group may only have been shipped late.
     pub is_loss: bool,
 }
 
@@ -85,7 +87,7 @@ fn add(spans: &mut Spans, [from, to]: [u64; 2]) {
 }
 
 impl Timeline {
-    /// `checkpoints` are in rising order.
+    /// `checkpoints` must be in ascending order.
     pub fn new(checkpoints: &[Checkpoint], dropped: &BTreeMap<u32, u64>) -> Timeline {
         let mut groups = BTreeMap::<u32, Group>::new();
         checkpoints.iter().for_each(|it| groups.entry(it.group).or_default().checkpoints.push(*it));
@@ -114,8 +116,8 @@ impl Timeline {
         self.0.get(&id)?.checkpoints.iter().rfind(|it| it.timestamp_ms <= until).copied()
     }
 
-    /// The way to a group's state at `until`, or else the one that comes closest. It goes a little further if it can, and with `margin`
-    /// begins that much earlier, because other groups have other clocks.
+    /// The route to a group's state at `until`, or else the one that comes closest. Because other groups have
+    /// other clocks, it extends a little further if it can, and begins `margin` earlier.
     pub fn route(&self, id: u32, until: u64, margin: u64) -> Option<Route> {
         let group = self.0.get(&id)?;
         let starts = [until.saturating_sub(margin), until].map(|time| self.checkpoint(id, time));
@@ -134,7 +136,7 @@ impl Timeline {
         of_groups.reduce(both).unwrap_or_default()
     }
 
-    /// The way past `slot`, and as far as possible.
+    /// A route that includes the entry at `slot` and extends as far as possible.
     pub fn route_over(&self, id: u32, slot: u64) -> Option<Route> {
         let group = self.0.get(&id)?;
         let route = group.route(group.checkpoints.iter().rfind(|it| it.slot < slot).copied(), u64::MAX);

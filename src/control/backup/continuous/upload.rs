@@ -15,15 +15,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const LOG_PERIOD: Duration = Duration::from_secs(2);
-/// Without entries, an object only says how far the backup reaches.
+/// The period of log objects without entries, which only record how far the backup reaches.
 const IDLE_PERIOD: Duration = Duration::from_secs(4);
 const DESCRIPTION_PERIOD: Duration = Duration::from_secs(3600);
 const PAUSE: Duration = Duration::from_millis(100);
-/// After a loss, the headers of a whole stretch are read.
+/// The limits of a `Stretch`. After a loss, the headers of a whole stretch are read.
 const STRETCH_MS_MAX: u64 = 20 * 60_000;
 const STRETCH_OBJECTS_MAX: u64 = 4096;
 
-/// The payload of an object. Its memory is kept from one object to the next.
+/// Builds the payload of a log object, reusing its buffers from one object to the next.
 #[derive(Default)]
 struct Packer {
     /// The entries of one row.
@@ -54,10 +54,11 @@ impl Packer {
 struct LogWorker {
     client: DestinationClient,
     packer: Packer,
-    /// The time in the last name, and when that object was sent.
+    /// The time in the last object's name. `sent` is when that object was sent.
     named_ms: u64,
     sent: Instant,
-    /// The objects since the last failure, after which it is unknown whether an object exists.
+    /// The objects written since the last failure. A failure ends a stretch, because it is unknown whether
+    /// that object exists.
     stretch: Option<Stretch>,
     described: Option<Instant>,
 }
@@ -79,10 +80,11 @@ pub(super) async fn run(shipping: Arc<Shipping>) {
         if has_more == Some(true) {
             continue;
         }
-        // Writing it again shows whether the destination works, while other nodes ship all groups.
+        // After a failure, rewriting the description tests whether the destination works, even while other
+        // nodes ship all groups.
         worker.described = worker.described.filter(|_| has_more.is_some());
         signals.rounds.finish(requested);
-        // A fraction of the buffer is left to the time that a report takes to reach the other members.
+        // Upload early at a fraction of the buffer, to leave time for the report to reach the other members.
         let full_bytes = lock(&shipping.ledger).plan.buffer_bytes / 16;
         let used = &shipping.access.directory.storage().unshipped_bytes;
         while env::since(began) < LOG_PERIOD && !shipping.is_stopped() {
@@ -145,7 +147,7 @@ impl LogWorker {
         self.client.put(&format!("{LOG}/{time:013}-{node}"), rows.clone(), payload).await?;
         let (first_ms, count) = stretch.map_or((time, 1), |it| (it.first_ms, it.count + 1));
         let stretch = *self.stretch.insert(Stretch { node: node.0, first_ms, last_ms: time, count });
-        // The next plan's ledger may need the entries that this one would drop.
+        // After a stop, the next plan's ledger may need the entries that this one would drop.
         if !shipping.is_stopped() {
             let mut ledger = lock(&shipping.ledger);
             ledger.stretches.merge(stretch);

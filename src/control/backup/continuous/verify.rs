@@ -24,15 +24,16 @@ pub struct Verified {
     pub is_encrypted: bool,
     /// A sentence for each object that is damaged. They do not count toward the spans.
     pub damaged: Vec<String>,
-    /// A sentence for each object or stretch of the log that a restore would need, and that is not there.
+    /// A sentence for each object or part of the log that a restore would need but that is missing.
     pub missing: Vec<String>,
-    /// The times between the spans. The nodes could not ship their log, or its objects were lost, and a checkpoint has followed.
+    /// The times between the spans, in which the nodes could not ship their log or its objects were lost. A
+    /// checkpoint ends each gap.
     pub gaps: Vec<[u64; 2]>,
     /// What else limits the spans or the search.
     pub warnings: Vec<String>,
     /// The commands that were searched for, oldest first.
     pub found: Vec<Found>,
-    /// The search, which has yet to see what scripts have called.
+    /// The unfinished search, which still lacks the commands that scripts have called.
     #[serde(skip)]
     pub(crate) search: Option<Search>,
 }
@@ -40,9 +41,9 @@ pub struct Verified {
 /// A command in the log.
 #[derive(Clone, Debug, Serialize)]
 pub struct Found {
-    /// When its group's leader took it.
+    /// The timestamp that the group's leader gave the command.
     pub time_ms: u64,
-    /// That group.
+    /// The group whose log has the command.
     pub group: u32,
     /// Its first key, escaped.
     pub key: Option<String>,
@@ -91,7 +92,8 @@ impl Verified {
         checkpoints.iter().filter(&mut is_usable).copied().collect()
     }
 
-    /// Only a delta's encrypted content names its base. But the parts of a base remain if the object that completes it is lost.
+    /// Warns of deltas that may lack a base. Only a delta's encrypted content names its base, but the parts
+    /// of a base remain if the object that completes it is lost.
     fn check_chains(&mut self, checkpoints: &[Checkpoint], parts: &[String]) {
         for [group, taken_ms, node, _] in
             parts.iter().filter_map(|name| objects::numbers(name)).filter(|it| it[3] == 0)
@@ -110,7 +112,8 @@ impl Verified {
     }
 
     fn add_times(&mut self, timeline: &Timeline, Listing { nodes, log, checkpoints }: &Listing) {
-        // A state that has not changed for long is valid for times at which the backup did not run yet.
+        // Clamp the spans, because a state that has long been unchanged is also valid for times before the
+        // backup began.
         let begun =
             log.iter().map(|it| it.0).chain(checkpoints.iter().map(|it| it.taken_ms)).min().unwrap_or(0);
         let spans = timeline.spans().into_iter().filter(|[_, to]| begun <= *to);

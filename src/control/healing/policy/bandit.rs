@@ -1,7 +1,9 @@
-//! [`Bandit`]: for each cause, a multi-armed bandit whose arms are the reversible steps.
+//! [`Bandit`] learns which reversible healing step, such as moving leadership, helps for each cause of a
+//! fault. It is a multi-armed bandit per cause, whose arms are the steps.
 //!
-//! It picks the highest upper confidence bound over discounted outcomes. The bonus for exploring is small, because every trial happens
-//! during a real fault: a step that keeps working stays first, and one that fails gives way.
+//! It picks the highest upper confidence bound over discounted outcomes. The exploration bonus is small,
+//! because every trial happens during a real fault: a step that keeps working stays the first choice, and a
+//! step that fails loses that place.
 
 use quorate_core::base::SortedMap;
 use quorate_replica::status::healing::Step;
@@ -9,7 +11,8 @@ use serde::{Deserialize, Serialize};
 
 /// The weight of one outcome. Integers keep the replicated value exact.
 const OUTCOME: u32 = 1000;
-/// Each outcome for a cause keeps this many tenths of the earlier ones.
+/// The discount factor, in tenths. Each new outcome for a cause multiplies the weights of the earlier
+/// outcomes by it.
 const KEPT_TENTHS: u32 = 9;
 const EXPLORATION: f64 = 0.1;
 
@@ -29,7 +32,7 @@ impl Arm {
 }
 
 impl Bandit {
-    /// The most promising of `steps`. Of equal ones it takes the first.
+    /// Returns the most promising of `steps`, or the first of them in a tie.
     pub fn choose(&self, cause: &str, steps: &[Step]) -> Option<Step> {
         let counts = |step: Step| {
             self.0.get(cause).and_then(|arms| arms.get(&step)).copied().unwrap_or_default().counts()

@@ -1,21 +1,26 @@
-//! The state machine of the response. [`step`] takes the shared [`State`] and a [`View`], changes the state, and returns what to record.
-//! The driver commits both together, and only then carries out what the state says.
+//! The state machine that decides how healing responds to faulty nodes. [`step`] takes the shared [`State`]
+//! and a [`View`], changes the state, and returns the events to record. The driver commits the state and the
+//! events together, and only then carries out the action in the state.
+//!
+//! A finding is an observed fault of a node. A suspect is a node whose finding rests only on measurements. A
+//! restriction is a reversible step in force on a suspect. A spare is a node that waits to replace a member.
 //!
 //! | from | when | to |
 //! |---|---|---|
 //! | monitor | a node has a finding | diagnose |
-//! | diagnose | it is a suspect, and a reversible step applies | isolate; recover for a repair |
-//! | diagnose | a quorum confirms that it is dead or Byzantine, and a spare is ready | recover |
-//! | diagnose | it is unreachable and was drained | monitor |
+//! | diagnose | the node is a suspect, and a reversible step applies | isolate; recover for a repair |
+//! | diagnose | a quorum confirms that the node is dead or Byzantine, and a spare is ready | recover |
+//! | diagnose | the node is unreachable and was drained | monitor |
 //! | diagnose | no step is left, safe or permitted | escalate |
 //! | isolate, recover | the step is taken | confirm |
-//! | confirm | it has helped | monitor |
-//! | isolate, recover, confirm | it has failed | diagnose; escalate after a replacement |
+//! | confirm | the step has helped | monitor |
+//! | isolate, recover, confirm | the step has failed | diagnose; escalate after a replacement |
 //! | escalate | a step has become possible | as from diagnose |
 //! | any | the finding is gone, and the restrictions are lifted | monitor |
 //!
-//! A step has helped if the harm ends within 5 s, or 5 minutes for a repair. A `stop_reads` or `rate_limit` that has not helped is undone.
-//! A quorum of voters stays unrestricted, one of them healthy and not drained. If that ends, all restrictions are lifted.
+//! A step has helped if the harm to clients ends within 5 s, or 5 minutes for a repair. A `stop_reads` or
+//! `rate_limit` that has not helped is undone. A quorum of voters stays unrestricted, and one of them must be
+//! healthy and not drained. If that no longer holds, all restrictions are lifted.
 
 use super::state::{Fault, Incident, Phase, Running, State};
 use super::view::{Finding, Node, View};
@@ -28,9 +33,9 @@ use std::time::Duration;
 
 /// How long a node may take to apply a restriction, and a step to show its effect.
 const CONFIRM_WITHIN: Duration = Duration::from_secs(5);
-/// The same for a repair, and for a new member to answer.
+/// How long a repair may take to show its effect, and a new member to answer.
 const RECOVER_WITHIN: Duration = Duration::from_secs(300);
-/// A contained fault that lasts this long needs a person.
+/// A contained fault that lasts this long is escalated to the operator.
 const CONTAINED_MAX: Duration = Duration::from_secs(600);
 /// A failed change of members is tried again after this time.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
@@ -68,7 +73,9 @@ impl Machine<'_> {
         self.events.push(Event::new(self.view.now_ms, kind, name, node, text));
     }
 
-    /// An earlier controller's clock may have been ahead, which must not block this one until it has caught up.
+    /// Whether `time` has passed since `since_ms`. The difference is absolute, because an earlier
+    /// controller's clock may have been ahead, and this controller must not wait until its own clock has
+    /// caught up.
     fn has_passed(&self, since_ms: u64, time: Duration) -> bool {
         time.as_millis() <= self.view.now_ms.abs_diff(since_ms).into()
     }
@@ -84,7 +91,7 @@ impl Machine<'_> {
         self.state.running = Some(Running { action, phase, since_ms: self.view.now_ms });
     }
 
-    /// Follows the action in progress.
+    /// Checks the progress of the running action, and moves it to its next phase or ends it.
     fn advance(&mut self) {
         let Some(Running { action, phase, since_ms }) = self.state.running.clone() else { return };
         let view = self.view;
@@ -138,7 +145,7 @@ impl Machine<'_> {
             if is_scored && is_confirming {
                 self.state.bandit.learn(&incident.cause, step, has_helped);
             }
-            // Keeping leadership away costs clients nothing, so it stays.
+            // `MoveLeadership` costs clients nothing, so it stays in force even if it has not helped.
             if !has_helped && matches!(step, Step::StopReads | Step::RateLimit) {
                 incident.restrictions.remove(&step);
             }
@@ -164,7 +171,7 @@ impl Machine<'_> {
                     incident.text = text;
                 }
             }
-            // A person has been called, and another attempt would fail in the same way.
+            // The operator has been alerted, and another attempt with this spare would fail in the same way.
             Action::AddReadReplica { spare } | Action::Grow { spare } => {
                 self.state.spares.retain(|other| other.id != spare)
             }
@@ -176,7 +183,8 @@ impl Machine<'_> {
         self.state.running.as_ref().is_some_and(|running| running.action.node() == Some(id))
     }
 
-    /// Keeps what a node has last said of itself, because that decides later whether it may be replaced.
+    /// Records what each node last reported about itself (drained, queuing writes, holding the only copy of a
+    /// write). These facts later decide whether the node may be replaced.
     fn remember(&mut self) {
         let State { drained, queuing, sole_holders, .. } = &mut *self.state;
         let nodes = &self.view.nodes;
@@ -192,7 +200,7 @@ impl Machine<'_> {
         update(sole_holders, &|node, before| {
             let is_apart =
                 node.finding.as_ref().is_some_and(|it| it.fault == Fault::Unreachable && it.is_confirmed);
-            // A node that answers reports its queue.
+            // A node that answers reports its queued writes, so only a silent node needs this guess.
             let may_have_queued = node.is_host_silent && !queuing.is_empty();
             let holds = 0 < node.queued_writes
                 || (is_apart && may_have_queued)
@@ -201,9 +209,10 @@ impl Machine<'_> {
         });
     }
 
-    /// Continues a change that has failed halfway, also if its incident is over, because it blocks other changes.
+    /// Continues a change that has failed halfway, even if its incident is over, because the unfinished
+    /// change blocks other changes.
     fn resume(&mut self) {
-        // The view was made before a failure in this step.
+        // The delay also skips a failure from this same step, which the view does not reflect yet.
         if self.state.running.is_some() || !self.has_passed(self.state.ended_ms, RETRY_AFTER) {
             return;
         }
@@ -324,7 +333,7 @@ impl Machine<'_> {
         let view = self.view;
         let mut found: Vec<(u32, &Node, &Finding)> =
             view.nodes.iter().filter_map(|(id, node)| Some((*id, node, node.finding.as_ref()?))).collect();
-        // Lost redundancy comes first.
+        // Handle confirmed faults first, because they reduce redundancy.
         found.arrange_by_key(|(.., finding)| !finding.is_confirmed);
         for (id, node, finding) in found {
             let Some(incident) = self.state.incidents.get(&id).filter(|_| !self.is_busy_with(id)) else {
@@ -350,7 +359,7 @@ impl Machine<'_> {
                 Decision::Escalate(why) => why,
             };
             let text = format!("node {id} needs attention ({}): {why}", finding.cause);
-            // The person has been called, so a new reason only updates the incident.
+            // If the operator has already been alerted, a new reason only updates the incident.
             if !is_escalated {
                 self.record(Kind::Alert, "escalation", Some(id), &text);
             }
@@ -407,7 +416,7 @@ impl Machine<'_> {
                 "it may hold the only copy of queued or eventual writes, so it is not replaced; bring it back, or give them up with \
                  `quorate ctl members replace --accept-data-loss`"
             }
-            // It could acknowledge such a write at any moment of the replacement.
+            // A running node could acknowledge a queued or eventual write at any moment of the replacement.
             (Some(Ok(_)), _) if is_away && node.is_running => {
                 "it is still running, so it is not replaced; restore its peer links, or stop it"
             }
@@ -422,7 +431,7 @@ impl Machine<'_> {
         self.state.running.is_none() && self.has_passed(self.state.ended_ms, self.policy.cooldown)
     }
 
-    /// Does nothing during another action or its cool-down.
+    /// Starts `action`, unless another action is running or the cool-down after one has not ended.
     fn begin(&mut self, action: Action) {
         if !self.may_begin() {
             return;
@@ -438,7 +447,8 @@ impl Machine<'_> {
         self.enter(action, phase);
     }
 
-    /// What only a healthy cluster does: it forgets used spares, adds a read replica or a voter, and rebalances.
+    /// Does the work that needs a healthy cluster: forgets used spares, adds a read replica or a voter, and
+    /// rebalances.
     fn maintain(&mut self) {
         let view = self.view;
         let is_healthy = self.state.incidents.is_empty() && view.nodes.values().all(Node::is_healthy);

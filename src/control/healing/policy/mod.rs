@@ -1,8 +1,10 @@
-//! The response to faults, without I/O. `control::healing` runs it in a node.
+//! The policy by which the cluster responds to faulty nodes, without I/O. `control::healing` runs it on one
+//! node, the controller.
 //!
-//! - `state` is what the nodes share through the healing register. `view` is what the controller observes.
+//! - `state` is the value that the nodes share through a replicated register. `view` holds the controller's
+//!   observations.
 //! - `machine` is the state machine: monitor, diagnose, isolate, recover, confirm, or escalate.
-//! - `bandit` learns which reversible step helps for a cause.
+//! - `bandit` learns which reversible step helps for each cause of a fault.
 //! - [`presigned`] holds the operator's advance approval of a replacement in a Byzantine-tolerant cluster.
 
 pub(crate) mod bandit;

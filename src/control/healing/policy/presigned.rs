@@ -1,15 +1,18 @@
-//! [`Presigned`]: the operator's approval, in advance, of replacing one member with one spare, where changes need its signature.
+//! [`Presigned`] is the operator's advance approval of replacing one member with one spare, for clusters in
+//! which membership changes need the operator's signature.
 //!
-//! A signed reconfiguration request works for whoever holds it, so no node gets the signature. It is split among the other members by
-//! Shamir's secret sharing, and a quorum of shares restores it. A node releases its share only on evidence of its own, so f faulty nodes
-//! cannot evict a correct one.
+//! Any holder of a signed reconfiguration request can use it, so no node gets the signature. It is split
+//! among the other members by Shamir's secret sharing, and a quorum of shares restores it. A node releases
+//! its share only on its own evidence, so f faulty nodes cannot evict a correct node.
 //!
-//! With one group, that request is the whole replacement. With several, the approval has one [`Presigned`] for each `Stage`, so that
-//! the controller never holds a signature before it is due.
+//! With one group, that request is the whole replacement. With several groups, the replacement needs several
+//! signatures, and the approval has one [`Presigned`] for each `Stage`. So the controller (the node that
+//! drives healing) never holds a signature before it is needed.
 //!
-//! A node releases its share of the first stage if it holds proof, or if it has itself missed the undrained member for
-//! `healing.replace_after` in the mode `act`. A later stage needs the signed catalog on which it builds. The stage that ends the move of a
-//! Byzantine-tolerant class also needs the confirmation of a quorum of the new members.
+//! A node releases its share of the first stage if it holds proof that the member is Byzantine. In the mode
+//! `act`, it also does so if the member is not drained and the node itself has not reached it for
+//! `healing.replace_after`. A later stage needs the signed catalog on which it builds. The stage that ends
+//! the move of a Byzantine-tolerant class also needs the confirmation of a quorum of the new members.
 
 use super::Spare;
 use quorate_catalog::Catalog;
@@ -23,7 +26,7 @@ use quorate_replica::shamir::{self, digest};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
-/// Where `Signed::bytes` has the signature.
+/// The position of the signature in `Signed::bytes`.
 const SIGNATURE: Range<usize> = 8..72;
 
 /// The positions of a hybrid signature of `size` bytes in a request of `length` bytes. The cosignature ends the request.
@@ -34,7 +37,7 @@ fn signature_positions(length: usize, size: usize) -> impl Iterator<Item = usize
 /// Which replacement is approved.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Replacement {
-    /// The epoch that it would begin. Any other change of members makes it void.
+    /// The epoch that the replacement would begin. Any other change of members makes the approval void.
     pub epoch: u64,
     /// The id of the member that leaves.
     pub node: u32,
@@ -45,33 +48,34 @@ pub struct Replacement {
 /// Signatures that are released together.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Stage {
-    /// Its place in the approval, from 0.
+    /// The position of this stage in the approval, from 0.
     pub index: usize,
     /// The version of the catalog from which the replacement begins.
     pub base: u64,
-    /// The digest of the version during which the signatures are used.
+    /// The digest of the catalog version that is current when the signatures are used.
     pub catalog: String,
-    /// The Byzantine-tolerant classes whose moves they end, by first group.
+    /// The Byzantine-tolerant classes whose moves these signatures end. Each is identified by its first
+    /// group.
     pub ends: Vec<u32>,
     /// The digests of the signed messages.
     pub messages: Vec<String>,
-    /// Only the first stage has them.
+    /// Present only in the first stage.
     pub terms: Option<Terms>,
 }
 
-/// What the controller needs to form the very messages that the operator has signed.
+/// The inputs that the controller needs to rebuild exactly the messages that the operator has signed.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Terms {
     pub spare: Spare,
     pub region: Option<String>,
-    /// The number of the request to group 1.
+    /// The sequence number of the reconfiguration request to group 1.
     pub number: u64,
     /// The threshold keys, which are encrypted to their recipients.
     pub dealings: Vec<String>,
     pub stages: usize,
 }
 
-/// The form in which a [`Stage`] lists a message.
+/// Returns the hexadecimal digest by which a [`Stage`] identifies a message.
 pub(crate) fn message_id(message: &[u8]) -> String {
     to_hex(&Digest::of(message).0)
 }
@@ -143,7 +147,7 @@ impl Presigned {
         Digest::of(&bytes.expect("plain data"))
     }
 
-    /// Equal for the parts whose shares fit together.
+    /// Returns a short digest that is equal for parts whose shares can be combined.
     pub fn fingerprint(&self) -> String {
         to_hex(&self.signed_digest().0[..8])
     }
@@ -159,7 +163,7 @@ impl Presigned {
             .map_or(catalog.group_count() == 1, |stage| stage.catalog == to_hex(&catalog.digest().0))
     }
 
-    /// Of the first stage: whether the replacement could begin now.
+    /// Whether the replacement could begin now. Meaningful only for the first stage.
     pub fn is_current(&self, catalog: &Catalog, now: &Membership) -> bool {
         self.replacement.epoch == now.epoch + 1 && self.is_for(catalog)
     }
@@ -183,7 +187,7 @@ impl Presigned {
         Some(Terms { spare, region: None, number, dealings, stages: 1 })
     }
 
-    /// The [`message_id`] of each signature.
+    /// Returns the [`message_id`] of each signed message.
     pub(crate) fn messages(&self) -> Vec<String> {
         let of_request =
             self.reconfig().map(|(number, it)| message_id(&signed_batch(GROUP_ONE, &it.batch(number))));
@@ -201,7 +205,8 @@ impl Presigned {
         self.digests.get(&holder.0) == Some(&digest(share))
     }
 
-    /// The signature of each message, from the genuine ones among `shares`.
+    /// Restores the signature of each message from `shares`. Shares that do not match their digest are
+    /// ignored.
     pub(crate) fn combine(
         &self,
         shares: &SortedMap<NodeId, String>,

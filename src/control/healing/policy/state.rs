@@ -1,4 +1,5 @@
-//! [`State`]: the value of the healing register, as JSON. Any node can continue from it. Nodes are named by their ids.
+//! [`State`] is the state of healing, the cluster's automatic response to faults. It is stored as JSON in a
+//! replicated register, so any node can take over from it. Nodes are identified by their ids.
 
 use super::bandit::Bandit;
 use quorate_catalog::operation::Joiner;
@@ -11,11 +12,12 @@ use quorate_runtime::config::HealingMode;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 
-/// The state of the cluster's response.
+/// The replicated state of healing.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct State {
-    /// A cluster that was restored from a backup must not inherit the spares and incidents of the original.
+    /// The cluster that wrote this state. A cluster that was restored from a backup must not inherit the
+    /// spares and incidents of the original.
     pub cluster: String,
     /// The mode that the operator has set. It overrides `healing.mode`.
     pub mode: Option<String>,
@@ -34,7 +36,8 @@ pub struct State {
     /// The members that may have held the only copy of a write when they last answered.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub sole_holders: BTreeSet<u32>,
-    /// The members whose clients have asked for queued writes. Behind a split, such a client may use any node.
+    /// The members whose clients have asked for queued writes. During a network split, such a client may use
+    /// any node.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub queuing: BTreeSet<u32>,
     /// The warnings that have raised an alert and still hold. Invariant: one for each value of `spare` at most.
@@ -57,14 +60,15 @@ pub struct Warning {
 }
 
 impl Warning {
-    /// The name of its alert.
+    /// The name of the alert for this warning.
     pub fn name(&self) -> &'static str {
         if self.spare.is_some() { "unusable_spare" } else { "reduced_tolerance" }
     }
 }
 
 impl State {
-    /// An empty, foreign or unreadable register gives the initial state.
+    /// Decodes the register. Returns the initial state if the value is empty, unreadable or from another
+    /// cluster.
     pub fn decode(value: &[u8], cluster: &str) -> State {
         let own = serde_json::from_slice(value).ok().filter(|state: &State| state.cluster == cluster);
         own.unwrap_or_else(|| State { cluster: cluster.into(), ..State::default() })
@@ -101,24 +105,24 @@ pub enum Phase {
     Monitor,
     /// A fault is known, and no step is due yet.
     Diagnose,
-    /// A restriction is on its way to the node.
+    /// A restriction has been decided, but the node has not applied it yet.
     Isolate,
     /// State or members are being restored.
     Recover,
     /// The step was taken, and its effect is awaited.
     Confirm,
-    /// A person was called.
+    /// The operator has been alerted.
     Escalate,
 }
 
-/// How much is known against a node.
+/// How strong the evidence against a node is.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Fault {
-    /// Measurements, which justify only reversible steps.
+    /// Only measurements point to a fault. They justify only reversible steps.
     Suspected,
     Unreachable,
-    /// There is proof that it is Byzantine.
+    /// There is proof that the node is Byzantine.
     Convicted,
 }
 
@@ -129,12 +133,12 @@ pub struct Incident {
     pub cause: String,
     pub phase: Phase,
     pub since_ms: u64,
-    /// The finding, or why a person was called.
+    /// The description of the fault, or the reason why the operator was alerted.
     pub text: String,
     /// The steps in force. Invariant: empty unless the fault is `Suspected`.
     pub restrictions: SortedSet<Step>,
     pub tried: SortedSet<Step>,
-    /// Since when the fault has been gone.
+    /// When the fault was first seen to be gone.
     pub clear_ms: Option<u64>,
     /// The spare of the last attempt to replace the node, and when that failed.
     pub failed: Option<(u32, u64)>,
@@ -146,7 +150,7 @@ pub struct Running {
     pub action: Action,
     /// `Isolate`, `Recover` or `Confirm`.
     pub phase: Phase,
-    /// When it entered that phase.
+    /// When the action entered `phase`.
     pub since_ms: u64,
 }
 
@@ -162,7 +166,6 @@ pub struct Spare {
 }
 
 impl Spare {
-    /// The spare with this id, keys and addresses.
     pub fn new(id: MemberId, member: &Member) -> Spare {
         let Member { key, signing_key, peer, client, admin, .. } = member.clone();
         Spare {
@@ -179,7 +182,8 @@ impl Spare {
         self.member().map(|(id, member)| Joiner { id, member, region })
     }
 
-    /// `None` if no membership could list it.
+    /// Converts the spare to a member. Returns `None` if its id, keys or addresses are not valid for a
+    /// membership.
     pub fn member(&self) -> Option<(MemberId, Member)> {
         let Spare { id, key, signing_key, peer, client, admin } = self.clone();
         let fits =

@@ -89,7 +89,7 @@ impl World {
                     cause: "c".into(),
                     text: "t".into(),
                 }),
-                // Also without a confirmation, which the driver would not do.
+                // Offer a replacement even for an unconfirmed finding, which the real driver would not do.
                 replacement: Some(if prng.chance(2, 3) { Ok(spare) } else { Err("no spare".into()) }),
                 is_drained: prng.chance(1, 10),
                 is_diverged: fault.is_some() && prng.chance(1, 5),
@@ -101,7 +101,7 @@ impl World {
         }
     }
 
-    /// Carries out what the state says, with delays and failures.
+    /// Simulates the driver: carries out the action in the state, with delays and failures.
     fn obey(&mut self) {
         let World { prng, view, state, .. } = self;
         for (id, node) in view.nodes.iter_mut().filter(|(_, node)| node.is_up) {
@@ -126,7 +126,7 @@ impl World {
     fn step(&mut self) {
         self.view.now_ms += 250 + self.prng.below(2000);
         let events = step(&mut self.state, &self.view, &policy());
-        // Another node may continue from the register.
+        // The state must survive encoding, because another node may take over from the register.
         assert_eq!(State::decode(&self.state.encode(), ""), self.state);
         events.iter().for_each(|event| self.check_event(event));
         assert_eq!(self.is_acting, self.state.running.is_some(), "every action and outcome is recorded");

@@ -1,4 +1,5 @@
-//! [`View`]: what the controller has observed of the cluster, as input to the state machine.
+//! [`View`] holds the observations that are the input of the healing state machine. They are made by the
+//! controller, the node that drives healing.
 
 use super::state::{Fault, Warning};
 use quorate_core::base::{SortedMap, SortedSet};
@@ -13,7 +14,7 @@ pub(crate) struct View {
     pub mode: HealingMode,
     /// The members, by id.
     pub nodes: SortedMap<u32, Node>,
-    /// The voters that group 1 needs to decide.
+    /// The number of voters that form a quorum of group 1.
     pub quorum: usize,
     /// Whether any group has a leader.
     pub has_leaders: bool,
@@ -30,7 +31,7 @@ pub(crate) struct View {
     pub retired_spares: BTreeSet<u32>,
     /// The warnings that hold now, and whether each has lasted long enough for an alert.
     pub warnings: Vec<(Warning, bool)>,
-    /// Whether the state's interrupted action has left a change half done.
+    /// Whether `State::interrupted` has left a change half done.
     pub is_unfinished: bool,
     /// The result of the running action, if it changes members or groups and has ended.
     pub job: Option<Result<String, String>>,
@@ -41,12 +42,13 @@ pub(crate) struct View {
 pub(crate) struct Node {
     pub is_voter: bool,
     pub has_data: bool,
-    /// Whether it has answered the controller. The fields from `is_drained` on are its own report.
+    /// Whether the node has answered the controller. The fields from `is_drained` on are the node's own
+    /// report.
     pub is_up: bool,
     pub finding: Option<Finding>,
-    /// For a confirmed finding: the spare that can replace it, or why none can.
+    /// For a confirmed finding: the spare that can replace the node, or why none can.
     pub replacement: Option<Result<u32, String>>,
-    /// Whether its process is known to work, though perhaps without links.
+    /// Whether the node's process is known to run, though perhaps without peer connections.
     pub is_running: bool,
     /// Whether its host neither accepts nor refuses connections. It may then be running behind a network split.
     pub is_host_silent: bool,
@@ -66,7 +68,8 @@ pub(crate) struct Node {
 #[derive(Clone, Debug)]
 pub(crate) struct Finding {
     pub fault: Fault,
-    /// Whether a quorum has the proof, or has been without the node for `healing.replace_after`. A suspicion is never confirmed.
+    /// Whether a quorum holds the proof, or has not reached the node for `healing.replace_after`. A suspicion
+    /// is never confirmed.
     pub is_confirmed: bool,
     pub cause: String,
     pub text: String,
@@ -79,7 +82,8 @@ impl Node {
 }
 
 impl View {
-    /// Whether these nodes may be restricted together: no more voters than the group could lose, and a healthy one remains to lead.
+    /// Whether these nodes may be restricted together. The other voters must be a quorum, and include a
+    /// healthy node that can lead.
     pub fn may_isolate(&self, isolated: &BTreeSet<u32>) -> bool {
         let voters = || self.nodes.iter().filter(|(_, node)| node.is_voter);
         let others = || voters().filter(|(id, _)| !isolated.contains(id));

@@ -1,4 +1,5 @@
-//! [`Builder`]: a plan in the making, with the members and the catalog that its steps so far would leave.
+//! [`Builder`] collects the steps of a plan, and tracks the membership and the catalog that those steps would
+//! produce.
 
 mod layout;
 mod restore;
@@ -26,7 +27,7 @@ use quorate_runtime::config::Resolved;
 pub(super) struct Builder<'a> {
     pub observed: &'a Observed,
     pub options: &'a Options,
-    /// Signs every step, in a rehearsal.
+    /// The operator that signs every step, when a replacement is signed in advance (`rehearse`).
     operator: Option<(&'a dyn Operator, &'a Resolved)>,
     nodes: Membership,
     catalog: Catalog,
@@ -62,7 +63,9 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// The keys of an unfinished rotation, those that the node has made, or stand-ins. No key is made for a refused change.
+    /// Returns the keys of an unfinished rotation, or else the keys that the node has generated, or else
+    /// placeholders. With placeholders the plan can be checked first, so no key is generated for a refused
+    /// change.
     pub fn next_keys(&mut self, id: MemberId) -> Result<NewKeys, Failure> {
         let recorded = self.catalog.sections().operations.iter().find_map(|it| match it.change {
             NodeChange::Rekey(keys) if keys.id == id => Some(keys),
@@ -128,8 +131,9 @@ impl<'a> Builder<'a> {
             && (self.options.force || !matches!(change, NodeChange::Remove(_)))
     }
 
-    /// The node that leaves group 1 before its other groups move. Without learners a new node cannot start before it votes, and beside
-    /// a dead member a further one would raise the quorum.
+    /// Returns the replaced node, if it must leave group 1 before its other groups move. In a protocol
+    /// without learners a new node cannot start until it is a voter, and adding a voter while a dead member
+    /// remains would raise the quorum.
     fn evicted_first(&self, change: &NodeChange) -> Option<MemberId> {
         let NodeChange::Replace(old, new) = change else { return None };
         let is_open = plan::is_member(*old, &self.nodes) && !plan::is_member(new.id, &self.nodes);
@@ -153,7 +157,7 @@ impl<'a> Builder<'a> {
                 self.move_all(operation)?;
                 self.edit(Edit::Rekey(*keys), *faulty)
             }
-            // A leader that has demoted itself could not ask its own replica for the rest.
+            // A leader that has demoted itself could not submit the remaining steps through its own replica.
             (NodeChange::Remove(id), _) if self.observed.rules.is_embedded => {
                 self.edit(Edit::Remove(*id), None)
             }
@@ -240,8 +244,9 @@ impl<'a> Builder<'a> {
     }
 
     fn check(&mut self, edit: &Edit) {
-        // A check shows the edit's signature, which the members release to healing only when the edit is due.
-        // Planned versions are unsigned, so only the observed one shows that the cluster once had a Byzantine-tolerant class.
+        // A check would reveal the edit's signature, which the members release to healing only when the edit
+        // is due. Planned catalog versions are unsigned, so only the observed version shows that the cluster
+        // once had a Byzantine-tolerant class.
         if self.options.by_healing && self.observed.catalog.needs_signature(&self.catalog) {
             return;
         }
@@ -253,7 +258,8 @@ impl<'a> Builder<'a> {
 
     fn next_members(&self, edit: &Edit, faulty: Option<u8>) -> Result<Option<Membership>, Failure> {
         let rules = Rules { faulty, force: self.options.force, ..self.observed.rules };
-        // A leader needs only links, but every member takes part in a signed change.
+        // With learners, it is enough that the members are connected to the leader. A signed change also
+        // needs their admin endpoints.
         let up = if self.has_learners() { self.observed.linked.or(self.awaited) } else { self.up() };
         let next = edit.apply(&self.nodes, &rules)?;
         next.iter().try_for_each(|next| rules.check_quorum(&next.target(), up))?;
@@ -285,7 +291,8 @@ impl<'a> Builder<'a> {
     }
 
     fn move_all(&mut self, operation: &Operation) -> Result<(), Failure> {
-        // A forced change may leave no quorum to write the catalog, and a presigned one must hold at any version of it.
+        // A forced change may leave no quorum to write the catalog, and a change signed in advance must be
+        // valid at any catalog version.
         let skips_catalog = !self.is_recorded
             && self.is_atomic(&operation.change)
             && (self.options.force || self.options.by_healing);
@@ -403,7 +410,8 @@ impl<'a> Builder<'a> {
         let operator = self.operator.map(|(operator, _)| operator);
         self.catalog = deal_with(next, |recipients| match operator {
             Some(operator) => operator.deal(recipients),
-            // These keys only show that a dealing is possible and fits. They never leave the planner.
+            // These placeholder keys only prove that threshold keys can be dealt and fit into the catalog.
+            // They never leave the planner.
             None => Dealing::deal(recipients, &[0; 32]),
         })?;
         operator.map_or(Ok(()), |operator| sign_catalog(operator, &mut self.catalog))

@@ -1,11 +1,14 @@
-//! The planner: turns a request and what was observed into steps, or into a refusal. It does no I/O.
+//! The planner turns a request to change the cluster, and the cluster's observed state, into a list of steps
+//! or a refusal. It does no I/O.
 //!
-//! It plays the whole change through on copies of the members and the catalog, with the functions that the executor uses. So whatever
-//! a later step would refuse is refused before the first.
+//! It simulates the whole change on copies of the membership and the catalog, with the functions that the
+//! executor uses. So a request that would fail at a later step is refused before the first step runs.
 //!
-//! - `queue` decides how a request relates to the unfinished operations.
-//! - `builder` plays the steps through.
-//! - `warnings` finds what a change would lose, and what it leaves weak.
+//! - `queue` decides how a request relates to the unfinished operations (node changes recorded in the
+//!   catalog).
+//! - `builder` simulates the steps.
+//! - `warnings` finds the writes that a change would lose, and the classes that it leaves with too little
+//!   redundancy.
 
 mod builder;
 mod queue;
@@ -29,34 +32,35 @@ use quorate_core::wire::members::{MemberId, MemberRole, Membership};
 use quorate_runtime::config::Resolved;
 use std::fmt;
 
-/// The cluster as the planner gets it.
+/// The observed state of the cluster, which is the planner's input.
 #[derive(Clone, Debug)]
 pub struct Observed {
     pub rules: Rules,
-    /// The committed members of group 1. Never joint.
+    /// The committed membership of group 1. Never a joint configuration.
     pub membership: Membership,
     pub catalog: Catalog,
     /// The feature level; 0 where the catalog cannot be written.
     pub level: u64,
     /// The members whose admin endpoint answers.
     pub answering: NodeSet,
-    /// Where each of them answers.
+    /// The admin address of each answering node.
     pub addresses: SortedMap<NodeId, String>,
-    /// The members that are connected to a quorum's side.
+    /// The members that are connected to the side of the network that has a quorum.
     pub linked: NodeSet,
     /// The number of writes in each answering node's queue.
     pub queued: SortedMap<NodeId, u64>,
-    /// For each eventual class, the nodes that are known to have writes which no member that is up has.
+    /// For each eventually consistent class, the nodes that are known to hold writes that no running member
+    /// has.
     pub sole_holders: SortedMap<String, NodeSet>,
-    /// The shards of each answering node that runs more than the catalog uses.
+    /// The number of shards of each answering node that runs more shards than the catalog uses.
     pub added_shards: SortedMap<NodeId, u8>,
-    /// Of each answering node that reports it.
+    /// The capacity of each answering node that reports one.
     pub capacity: SortedMap<NodeId, quorate_replica::groups::capacity::Capacity>,
     /// For a resize or a restore that might not fit: the bytes of the fullest new partition, and its share of the quota.
     pub fullest_partition: Option<[u64; 2]>,
     /// Whether the node that gets a role answers.
     pub joiner_runs: bool,
-    /// The region that it reports.
+    /// The region that the joining node reports.
     pub region: Option<String>,
     /// For a rotation, the keys that the node has made.
     pub next_keys: Option<NewKeys>,
@@ -65,22 +69,23 @@ pub struct Observed {
 /// A checked change.
 #[derive(Clone, Debug, Default)]
 pub struct Plan {
-    /// What is left to do.
+    /// The steps that remain.
     pub steps: Vec<Step>,
-    /// What may be lost, and what stays weak or unfinished.
+    /// Warnings about possible data loss, low redundancy and unfinished changes.
     pub warnings: Vec<String>,
-    /// What each class tolerates now.
+    /// The failures that each class tolerates now.
     pub before: Vec<Tolerance>,
-    /// What it tolerates afterwards, if the new node runs and no other node starts or fails.
+    /// The failures that each class tolerates afterwards, if the new node runs and no other node starts or
+    /// fails.
     pub after: Vec<Tolerance>,
-    /// The nodes that it counts on.
+    /// The nodes that the plan assumes to be up.
     pub(super) up: NodeSet,
 }
 
-/// A part of a change. Taking it twice does no harm.
+/// One step of a change. Every step is idempotent.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// Has a node make its next keys. The change is then planned again with them.
+    /// Asks a node to generate its next keys. The change is then planned again with them.
     MakeKeys(MemberId),
     /// Waits until group 1's leader would accept the edit.
     Check(Edit),
@@ -90,13 +95,13 @@ pub enum Step {
     Record(Vec<Operation>),
     /// Changes group 1, with this f if one is given.
     Members(Edit, Option<u8>),
-    /// Changes the other groups, as the sentences say.
+    /// Changes the other groups. The strings describe the moves for the user.
     Classes(Box<Moves>, Vec<String>),
     /// Publishes a setting.
     Set(Setting),
     /// Waits until this many replicas of each group of the named class enforce its quota.
     AwaitQuota(String, usize),
-    /// Gives the named class this size. Without one, takes its resize back.
+    /// Resizes the named class. `None` cancels its resize.
     Resize(String, Option<Size>),
     /// Fills new groups of the named class from the request's backup, and switches to them.
     Restore(String),
@@ -115,9 +120,8 @@ pub enum Step {
     Finish(NodeChange),
     /// Switches the class with this name from one protocol to another.
     Switch(String, ProtocolKind, ProtocolKind),
-    /// Has a node hand over its leaderships.
+    /// Asks a node to hand over its leaderships.
     Drain {
-        /// The node.
         node: u32,
         /// The number of groups that it leads.
         led: u64,
@@ -164,12 +168,13 @@ impl Observed {
     }
 }
 
-/// The steps that remain of a request.
+/// Plans the remaining steps of a request.
 pub fn plan(observed: &Observed, request: &Request, options: &Options) -> Result<Plan, Failure> {
     play(Builder::new(observed, options), request)
 }
 
-/// Has `operator` sign and deal all that healing needs to replace `old`, if that node is lost while the cluster is as it is now.
+/// Makes `operator` produce in advance every signature and threshold key dealing that healing needs to
+/// replace `old` by `new`. Assumes that the cluster does not change before `old` is lost.
 pub(crate) fn rehearse(
     config: &Resolved,
     catalog: &Catalog,
@@ -238,7 +243,7 @@ fn play(mut builder: Builder<'_>, request: &Request) -> Result<Plan, Failure> {
             }
         }
         Request::Cancel => builder.operate(queue::cancel(observed, options)?)?,
-        // They change no members, and `switch` and `drain` plan them.
+        // These requests change no members, and are planned by `switch` and `drain`.
         Request::Switch(..) | Request::Drain { .. } => (),
     }
     if matches!(

@@ -1,7 +1,8 @@
-//! How a request relates to the unfinished operations.
+//! Orders a new request among the unfinished operations, which are the node changes recorded in the catalog.
 //!
-//! Nodes change one operation at a time, because each plan counts on the members that it has seen. The exception keeps every state from
-//! being a dead end: the new node of an operation, or a node that is down, can be removed or replaced first.
+//! Nodes change one operation at a time, because each plan relies on the membership that it has observed.
+//! There is one exception, so that a change cannot get stuck: the new node of an operation, or a node that is
+//! down, can be removed or replaced first.
 
 use super::Observed;
 use crate::members::{Failure, Kind, Options};
@@ -13,7 +14,7 @@ use quorate_replica::identity::members::plan::{has_left, is_member, position_of}
 /// The operations to record.
 pub(super) struct Queue {
     pub operations: Vec<Operation>,
-    /// How many of the first are carried out now.
+    /// The number of operations at the front of the list that are carried out now.
     pub due: usize,
 }
 
@@ -21,7 +22,7 @@ pub(super) fn enqueue(observed: &Observed, change: NodeChange, options: &Options
     let (mut operations, nodes) = (observed.catalog.sections().operations.clone(), &observed.membership);
     if let Some(at) = operations.iter().position(|it| is_same(&it.change, &change)) {
         let later = operations.split_off(at + 1);
-        // The new node may first have to succeed another that was lost.
+        // The new node may first have to replace an earlier new node that was lost.
         let is_due = |it: &Operation| is_same(&it.change, &change) || has_same_joiner(&it.change, &change);
         let (mut due, others): (Vec<_>, Vec<_>) = operations.into_iter().partition(is_due);
         due.iter_mut().for_each(|operation| apply_options(operation, options));
@@ -83,7 +84,7 @@ pub(super) fn resume(observed: &Observed, options: &Options) -> Queue {
     Queue { due: operations.len(), operations }
 }
 
-/// Takes back the first operation, which must exist.
+/// Cancels the first operation, which must exist.
 pub(super) fn cancel(observed: &Observed, options: &Options) -> Result<Queue, Failure> {
     let operations = &observed.catalog.sections().operations;
     let Operation { change, is_final, is_undo, .. } = &operations[0];
@@ -107,7 +108,8 @@ pub(super) fn cancel(observed: &Observed, options: &Options) -> Result<Queue, Fa
     Ok(queue)
 }
 
-/// The classes that a node is joining, each with that node. A node that has begun to leave cannot return, and neither can an era.
+/// Returns the moves that can be cancelled: each class that a node is joining, with that node. A node's
+/// departure cannot be cancelled once it has begun, and neither can a protocol switch.
 pub(super) fn undo_moves(catalog: &Catalog) -> Result<Vec<(String, MemberId)>, Failure> {
     let mut joins = Vec::new();
     for (class, placement) in catalog.moving() {
@@ -135,7 +137,7 @@ fn apply_options(operation: &mut Operation, options: &Options) {
     operation.faulty = options.faulty.or(operation.faulty);
 }
 
-/// What is left of an operation if `first` is carried out before it.
+/// Returns the remainder of the operation `earlier` if `first` is carried out before it.
 fn after(mut earlier: Operation, first: &NodeChange) -> Option<Operation> {
     if first.leaver().is_none() || first.leaver() != earlier.change.recipient() {
         return Some(earlier);
@@ -149,7 +151,8 @@ fn after(mut earlier: Operation, first: &NodeChange) -> Option<Operation> {
     Some(earlier)
 }
 
-/// A repeated request may not know the region of a node that is down.
+/// Compares two changes without their regions, because a repeated request may not know the region of a node
+/// that is down.
 fn is_same(one: &NodeChange, other: &NodeChange) -> bool {
     let [one, other] = [one, other].map(|change| {
         let mut change = change.clone();
@@ -165,7 +168,7 @@ fn has_same_joiner(one: &NodeChange, other: &NodeChange) -> bool {
     one.joiner().zip(other.joiner()).is_some_and(|(one, other)| one.id == other.id)
 }
 
-/// Whether both take the same node out, or both give the same node a role.
+/// Whether both changes remove the same node, or both give the same node a role.
 fn has_same_subject(one: &NodeChange, other: &NodeChange) -> bool {
     let gives_role = |change: &NodeChange| matches!(change, NodeChange::Add(..) | NodeChange::Promote(_));
     match one.leaver() {
@@ -174,7 +177,7 @@ fn has_same_subject(one: &NodeChange, other: &NodeChange) -> bool {
     }
 }
 
-/// A rotation changes no quorum, so it holds up nothing.
+/// A key rotation changes no quorum, so it blocks no other operation.
 fn is_rekey(operation: &Operation) -> bool {
     matches!(operation.change, NodeChange::Rekey(_))
 }

@@ -1,4 +1,4 @@
-//! Plans on a model cluster, in which every step succeeds at once.
+//! Tests the planner on a model cluster, in which every step succeeds at once.
 
 use super::*;
 use crate::members::dealer::deal_catalog;
@@ -104,7 +104,8 @@ impl Observed {
         states
     }
 
-    /// The nodes, and the hosts of each further class, with nothing unfinished.
+    /// Returns the cluster's nodes, and then the hosts of each other class. Asserts that no change is
+    /// unfinished.
     fn layout(&self) -> Vec<NodeSet> {
         assert_eq!((self.catalog.unfinished(), self.membership.learners), Default::default());
         let hosts = self.catalog.classes[1..].iter().map(|class| self.catalog.placement(class).positions());
@@ -125,7 +126,7 @@ fn mixed() -> [Observed; 2] {
 }
 
 #[test]
-fn a_change_ends_alike_wherever_it_was_interrupted() {
+fn a_change_has_the_same_result_wherever_it_was_interrupted() {
     for start in mixed() {
         let keys = NewKeys {
             id: id(2),
@@ -144,7 +145,7 @@ fn a_change_ends_alike_wherever_it_was_interrupted() {
             let end = start.after(&request);
             for state in start.midway(&request) {
                 for again in [&request, &Request::Resume].map(|again| state.after(again)) {
-                    // Presigned steps rely on equal versions.
+                    // Steps that are signed in advance rely on equal catalog versions.
                     assert_eq!((again.layout(), again.catalog.version), (end.layout(), end.catalog.version));
                     assert_eq!(again.membership, end.membership);
                 }
@@ -154,7 +155,7 @@ fn a_change_ends_alike_wherever_it_was_interrupted() {
 }
 
 #[test]
-fn a_new_node_that_dies_at_any_step_can_be_succeeded() {
+fn a_new_node_that_dies_at_any_step_can_be_replaced() {
     for start in mixed().into_iter().flat_map(|start| [start.clone(), start.without(4)]) {
         let expected = start.after(&replace(4, 6)).layout();
         for state in start.midway(&replace(4, 5)).into_iter().map(|state| state.without(5)) {

@@ -1,4 +1,5 @@
-//! What a change would lose, and which classes it leaves weaker than the cluster.
+//! Finds the writes that a membership change would lose, and the classes that it leaves less fault-tolerant
+//! than the cluster's size allows.
 
 use super::Observed;
 use crate::members::{Failure, Kind, rules};
@@ -7,8 +8,8 @@ use quorate_core::base::{NodeSet, level};
 use quorate_core::wire::members::{MemberId, Membership};
 use quorate_replica::identity::members::plan::is_member;
 
-/// Refuses to let a node go that is known to hold the only copy of acknowledged writes. Returns what is lost or cannot be known.
-/// With `only`, the node leaves just that class.
+/// Refuses to remove a node that is known to hold the only copy of acknowledged writes, unless `is_accepted`.
+/// Returns warnings about known and possible losses. With `only`, the node leaves just that class.
 pub(super) fn losses(
     observed: &Observed,
     id: MemberId,
@@ -66,7 +67,8 @@ pub(super) fn losses(
     Ok(known.iter().map(|what| format!("node {id} {what}; {fate}")).chain(unknown).collect())
 }
 
-/// Refuses to take the links from a node that an interrupted move may still need. Its groups have the old members or the new ones.
+/// Refuses to evict a node from group 1, which closes its peer connections, if an interrupted move may still
+/// need the node. Each group of that move may have either the old or the new members.
 pub(super) fn check_eviction(catalog: &Catalog, id: MemberId, up: NodeSet) -> Result<(), Failure> {
     for (class, placement) in catalog.moving().filter(|(_, placement)| placement.host(id).is_some()) {
         for members in
@@ -80,7 +82,8 @@ pub(super) fn check_eviction(catalog: &Catalog, id: MemberId, up: NodeSet) -> Re
     Ok(())
 }
 
-/// A sentence for each class that tolerates less than the cluster afterwards, unless the change alters neither number.
+/// Returns a warning for each class that afterwards tolerates fewer failures than the cluster's size allows,
+/// unless the change alters neither number.
 pub(super) fn redundancy(observed: &Observed, catalog: &Catalog, nodes: &Membership) -> Vec<String> {
     let before = observed.catalog.tolerances(&observed.membership, observed.membership.nodes());
     let has_grown = observed.membership.voters().len() < nodes.voters().len();

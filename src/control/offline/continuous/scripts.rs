@@ -1,4 +1,5 @@
-//! [`search_scripts`]: finds the commands that scripts have called. The log has only the scripts, so it runs them again.
+//! [`search_scripts`] finds the commands that Lua scripts have called, in a continuous backup. The log has
+//! only the scripts, so they are run again.
 
 use super::{Extraction, Replay, describe, unwritable};
 use crate::backup::continuous::verify::search::{FOUND_MAX, Place, Search, shown};
@@ -13,7 +14,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
-/// The first key of each call of one command, since they were last taken.
+/// Collects the first key of each call of one command.
 struct Calls(Op, Mutex<Vec<Option<String>>>);
 
 impl Observer for Calls {
@@ -27,7 +28,8 @@ impl Observer for Calls {
     fn set_sizes(&self, _: &Sizes) {}
 }
 
-/// Completes the search that `verify` has begun, and fills in `found`. Only if the log has scripts, it calls `scratch` for an empty directory.
+/// Completes the search that `verify` has begun, and fills in `found`. Calls `scratch` for an empty directory
+/// only if the log has scripts.
 pub fn search_scripts<S: AsRef<Path>, E: From<Failure>>(
     (destination, identities): (&Destination, &Identities),
     verified: &mut Verified,
@@ -95,7 +97,8 @@ impl Replay<'_> {
         }
     }
 
-    /// Returns the time of the last script that no route reaches.
+    /// Replays one group's scripts. Returns the time of the last script that cannot be replayed, because the
+    /// backup lacks the state before it.
     fn search_group(
         &mut self,
         group: &Group,

@@ -1,4 +1,4 @@
-//! [`Chunks`]: the arrays of a map. Most maps have one, and reach it without the cache miss for a list of arrays.
+//! [`Chunks`]: the sorted arrays that hold the entries of a `SortedMap`. Most maps have a single array, which is stored directly to avoid the cache miss on a list of arrays.
 
 use std::ops::{Deref, DerefMut};
 
@@ -10,7 +10,7 @@ pub(super) enum Chunks<T> {
 }
 
 impl<T> Chunks<T> {
-    /// The list, for adding or removing arrays.
+    /// Returns the list of arrays, for adding or removing some. A single array is first converted to a list.
     pub fn list(&mut self) -> &mut Vec<Vec<T>> {
         if let Chunks::One(only) = self {
             *self = Chunks::Many(vec![std::mem::take(only)]);

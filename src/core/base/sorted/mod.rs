@@ -31,12 +31,12 @@ type Position = (usize, usize);
 
 #[derive(Clone)]
 pub struct SortedMap<K, V> {
-    /// Invariant: the keys rise, and only a sole array may be empty.
+    /// Invariant: the keys are in ascending order, and an array may be empty only if it is the only one.
     chunks: Chunks<(K, V)>,
     len: usize,
 }
 
-/// The place of a key, whether it has a value or not.
+/// The position of a key in the map, whether or not the key is present.
 pub struct Entry<'a, K, V> {
     map: &'a mut SortedMap<K, V>,
     key: K,
@@ -124,7 +124,7 @@ impl<K, V> SortedMap<K, V> {
     fn insert_at(&mut self, (mut chunk, mut at): Position, entry: (K, V)) -> &mut V {
         let len_max = CHUNK_LEN_MIN.max(CHUNK_BYTES / size_of::<(K, V)>().max(1));
         if len_max <= self.chunks[chunk].len() {
-            // Rising keys leave full arrays behind.
+            // When appending, start a new array, so that ascending insertions leave full arrays behind.
             let cut = if (chunk, at) == self.end() { at } else { len_max / 2 };
             let upper = self.chunks[chunk].split_off(cut);
             self.chunks.list().insert(chunk + 1, upper);
@@ -186,7 +186,7 @@ impl<K: Ord, V> SortedMap<K, V> {
     pub fn entry(&mut self, key: K) -> Entry<'_, K, V> {
         Entry { at: self.search(&key), map: self, key }
     }
-    /// It is empty if the range ends before it starts.
+    /// Iterates over the entries in `range`. There are none if the range ends before it starts.
     pub fn range(&self, range: impl RangeBounds<K>) -> Iter<'_, K, V> {
         self.between(range.start_bound(), range.end_bound())
     }
@@ -239,7 +239,8 @@ impl<K: Ord, V> SortedMap<K, V> {
             Err(at) => at,
         }
     }
-    /// Where the key is, or where it belongs. The map of an unused feature is empty, and its lookups fetch no further code.
+    /// Returns the position of `key`, or as the error the position at which to insert it. An empty map, such
+    /// as that of an unused feature, returns without entering the search code.
     #[inline(always)]
     fn search<Q: Ord + ?Sized>(&self, key: &Q) -> Result<Position, Position>
     where
@@ -247,7 +248,8 @@ impl<K: Ord, V> SortedMap<K, V> {
     {
         if self.len == 0 { Err((0, 0)) } else { self.bisect(key) }
     }
-    /// The loops are written out, because each adapter would be compiled for each kind of map.
+    /// Binary search. The loops are written by hand, because iterator adapters would be compiled again for
+    /// each type of map.
     #[inline(never)]
     fn bisect<Q: Ord + ?Sized>(&self, key: &Q) -> Result<Position, Position>
     where

@@ -1,5 +1,4 @@
-//! [`Arrange`]: a stable sort that is compiled once. The standard ones take about 5 KiB for each type and comparison. They are up to three
-//! times as fast, so they remain the choice for long slices on a hot path.
+//! [`Arrange`]: a stable sort whose code is compiled only once. The standard sorts take about 5 KiB of code for each element type and comparison. They are up to three times as fast, so use them for long slices on a hot path.
 
 use std::cmp::Ordering;
 

@@ -9,7 +9,8 @@ use crate::base::{NodeId, NodeSet};
 use blstrs::Scalar;
 use group::ff::Field;
 
-/// With more needed shares, comparing them costs as much as pairings.
+/// The largest `needed` for which shares are compared with each other. Above it, the comparison costs as much
+/// as the pairings.
 const COMPARED_NEEDED_MAX: usize = 6;
 
 /// The verified product of a base and the dealt secret: a signature, or the key to a ciphertext.
@@ -20,9 +21,9 @@ pub struct Combined(pub(super) [u8; G1_BYTES]);
 #[derive(Clone, Debug, Default)]
 pub struct Combiner {
     senders: NodeSet,
-    /// In the order of arrival, without those that proved invalid.
+    /// The shares in the order of arrival, without those that proved invalid.
     shares: Vec<(NodeId, Share)>,
-    /// This many shares at the front were verified one by one.
+    /// The number of shares at the start of `shares` that were verified one by one.
     verified: usize,
     result: Option<Combined>,
 }
@@ -128,7 +129,7 @@ fn interpolate_agreeing(shares: &[(NodeId, Share)], needed: usize) -> Option<G1>
         }
     }
     let (terms, denominator) = lagrange_terms(chosen, 0)?;
-    // The comparisons can miss a part of small order, which a faulty member has added to its share.
+    // The comparisons can miss a small-order component that a faulty member has added to its share.
     let multiple = Some(G1::integer_sum(&terms)).filter(G1::is_in_subgroup)?;
     Some(multiple.times(&Scalar::from(u64::try_from(denominator).ok()?).invert().into_option()?))
 }

@@ -122,7 +122,7 @@ impl G1 {
         }
     }
 
-    /// The sum of the weighted points. `None` if a term is.
+    /// Returns the sum of the weighted points, or `None` if any term is `None`.
     pub fn weighted_sum(terms: impl Iterator<Item = Option<(G1, Scalar)>>) -> Option<G1> {
         let (mut points, mut logs) = (G1Projective::identity(), Scalar::ZERO);
         for term in terms {

@@ -35,12 +35,12 @@ pub const DEALING_BYTES_MAX: usize = HEADER_BYTES
 #[derive(Clone, PartialEq, Eq)]
 pub struct Dealing(Arc<[u8]>);
 
-/// Whom keys are dealt to.
+/// The members to whom keys are dealt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recipients {
-    /// How many of them may be Byzantine.
+    /// How many of the members may be Byzantine (`f`).
     pub faulty: u8,
-    /// Their signing keys, by rising id.
+    /// The members' signing keys, in ascending order of id.
     pub keys: Vec<(NodeId, VerifyingKey)>,
 }
 
@@ -97,7 +97,7 @@ impl Dealing {
         Some(Dealing(out.into()))
     }
 
-    /// Whether it was dealt to exactly these keys, with this `f`.
+    /// Returns whether the dealing was made for exactly these signing keys and this `f`.
     pub fn is_for(&self, recipients: impl Into<Recipients>) -> bool {
         self.0[..32] == recipients.into().digest()
     }
@@ -123,7 +123,6 @@ impl Dealing {
         Some(DealtKeys { coin: pair(coin, &shares[..32])?, encryption: pair(encryption, &shares[32..])? })
     }
 
-    /// Its encoding.
     pub fn bytes(&self) -> &[u8] {
         &self.0
     }
@@ -249,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn every_cut_and_every_changed_byte_is_noticed() {
+    fn every_truncation_and_every_changed_byte_is_noticed() {
         let dealing = Dealing::deal(recipients(4), &[7; 32]).unwrap();
         let bytes = dealing.bytes();
         assert_eq!(Dealing::parse(&dealing.to_string().to_uppercase()), Some(dealing.clone()));

@@ -35,7 +35,7 @@ pub struct PublicKeys {
     encryption: G1,
     /// `x * g2`, to verify a combined result.
     combined: G2,
-    /// `x_i * g2` by rising id, to verify one share.
+    /// `x_i * g2` for each member in ascending order of id, to verify single shares.
     members: Vec<(NodeId, G2)>,
 }
 
@@ -91,7 +91,8 @@ impl PublicKeys {
         out
     }
 
-    /// Decodes the keys and checks each point. It trusts the dealer that they belong together.
+    /// Decodes the keys and checks each point. It trusts the dealer that the keys are consistent with each
+    /// other.
     pub(crate) fn decode(bytes: &[u8]) -> Option<PublicKeys> {
         let (needed, bytes) = bytes.split_first()?;
         let (encryption, bytes) = bytes.split_first_chunk::<G1_BYTES>()?;
@@ -158,7 +159,8 @@ impl Share {
         self.0[0] ^= SIGN_FLAG;
         self
     }
-    /// The point is on the curve, but perhaps outside the subgroup. That check is paid once, for the combined result.
+    /// Decodes the share's point, which is on the curve but may lie outside the subgroup. The subgroup check
+    /// is made only once, on the combined result.
     fn point(&self) -> Option<G1> {
         G1::decode_unchecked(&self.0)
     }

@@ -5,7 +5,7 @@ use blstrs::{G1Affine, G2Affine};
 use bytes::Bytes;
 use group::CurveAffine;
 
-/// Three of five, with gaps in the ids.
+/// Deals a key that needs three of five shares. The members' ids are not consecutive.
 fn dealt(seed: u8) -> (PublicKeys, Vec<(NodeId, SecretShare)>) {
     deal([1, 2, 5, 9, 63].map(NodeId).into_iter().collect(), 3, &[seed; 32])
 }

@@ -1,4 +1,7 @@
-//! [`Control`]: the packets of feature level 4, which coordinate changes of members and the deletion of expired keys.
+//! [`Control`]: the packets of an eventually consistent group that coordinate changes of members and the deletion of expired keys. They need feature level 4.
+//!
+//! A *host* is a node that currently holds a replica of the group. A *hidden* key has expired, but is not
+//! deleted yet.
 
 use super::{Dot, Packet, Reader, VersionVector, Writer};
 use crate::base::{Body, Stamp};
@@ -8,26 +11,27 @@ const ADMIT: u8 = 12;
 const RECLAIM: u8 = 13;
 const REPORT: u8 = 14;
 
-/// How far a replica has come, from joining to leaving.
+/// A replica's stage in its life cycle, from joining to leaving.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub enum Stage {
-    /// It has sent no status in this epoch.
+    /// The replica has sent no status in this epoch.
     #[default]
     Unknown,
-    /// It has not copied the state of another replica yet.
+    /// The replica has not copied the state of another replica yet.
     Empty,
-    /// It has a state, but lacks writes that its peers had when the epoch began.
+    /// The replica has a state, but lacks writes that its peers had when the epoch began.
     CatchingUp,
-    /// It can stand in for the other replicas.
+    /// The replica has caught up, and can stand in for the others.
     Ready,
-    /// It is leaving, and its vector includes the last write of its clients.
+    /// The replica is leaving, and its vector includes the last write of its clients.
     Closed,
 }
 
 /// What the sender has made durable. It extends `Message::Status`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Status {
-    /// The epoch of the sender's hosts. It takes nothing more from a replica that is not among them.
+    /// The epoch of the sender's set of hosts. The sender accepts nothing more from a replica outside that
+    /// set.
     pub epoch: u64,
     /// The generation of the sender's id.
     pub generation: u64,
@@ -48,22 +52,23 @@ pub struct Status {
 /// What a store reports in addition to `Message::Report`, once it is at feature level 4.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct StoreReport {
-    /// The last [`Control::Admit`].
+    /// The value of the last [`Control::Admit`].
     pub is_admitted: Option<bool>,
     /// The earliest deadline of a hidden key, and the write that has set it.
     pub first_expired: Option<(Stamp, Dot)>,
 }
 
-/// A decoded packet that is no `Message`.
+/// A decoded packet that is not a `Message`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Control {
     /// Core to core.
     Status(Status),
-    /// Core to store: whether this replica, which has joined later, may write.
+    /// Core to store: whether this replica, which joined an existing group, may accept writes.
     Admit(bool),
     /// Core to store: delete the hidden keys that nobody can renew any more.
     Reclaim {
-        /// Every host has passed this time, and this replica has all their earlier writes.
+        /// Every host has passed this time, and this replica has all writes that the hosts accepted before
+        /// it.
         horizon: Stamp,
         /// Every host knows the deadlines that these writes have set.
         stable: VersionVector,
@@ -73,7 +78,7 @@ pub enum Control {
 }
 
 impl Control {
-    /// Encodes it: a tag, and the fields in their order.
+    /// Encodes the packet: a tag, and the fields in their order.
     pub fn packet(&self) -> Packet {
         let mut out = Writer(Vec::new());
         match self {
@@ -93,7 +98,7 @@ impl Control {
         Packet(Body::new(out.0.into()))
     }
 
-    /// `None` for other bytes.
+    /// Decodes a packet. Returns `None` if the bytes are not a valid `Control`.
     pub fn decode(bytes: &[u8]) -> Option<Control> {
         use Stage::*;
         let stage = |byte: u8| [Unknown, Empty, CatchingUp, Ready, Closed].get(usize::from(byte)).copied();

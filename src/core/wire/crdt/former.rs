@@ -1,4 +1,4 @@
-//! [`Former`]: the packets of feature level 6, by which a replica that is no host any more hands over its writes.
+//! [`Former`]: the packets by which a replica that was removed from an eventually consistent group hands its writes over to the current replicas. They need feature level 6.
 
 use super::{Packet, Reader, VersionVector, Writer};
 use crate::base::Body;
@@ -8,9 +8,10 @@ const TAKEN: u8 = 18;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Former {
-    /// With the generation of the sender's id, and its final vector.
+    /// The removed replica offers its writes. The fields are the generation of its id and its final version
+    /// vector.
     Offer(u64, VersionVector),
-    /// A host has durably merged the offer with this vector.
+    /// A current replica has durably merged the offer with this vector.
     Taken(VersionVector),
 }
 
@@ -24,7 +25,7 @@ impl Former {
         Packet(Body::new(out.0.into()))
     }
 
-    /// `None` for other bytes.
+    /// Decodes a packet. Returns `None` if the bytes are not a valid `Former`.
     pub fn decode(bytes: &[u8]) -> Option<Former> {
         let mut from = Reader(bytes);
         let former = match from.byte()? {

@@ -1,19 +1,25 @@
-//! What the replicas of an eventual class exchange. A [`Packet`] is an encoded [`Message`], and needs feature level 3.
+//! The messages that the replicas of an eventually consistent (CRDT) group exchange. A [`Packet`] is an
+//! encoded [`Message`], and needs feature level 3.
 //!
-//! A packet travels between two cores, from a core to its store as the body of a log entry in [`LANE`], and from a store to its core. Most
-//! take two of these steps unchanged. The changes in a packet are opaque here; `quorate_store::crdt` defines them.
+//! A replica consists of a protocol *core*, which talks to its peers, and a *store*, which holds the data. A
+//! packet travels between two cores, from a core to its store as the body of a log entry marked with
+//! [`LANE`], and from a store to its core. Most packets take two of these steps unchanged. The changes in a
+//! packet are opaque here; `quorate_store::crdt` defines them.
 //!
-//! An *item* is a string, a field, a member or a key's deadline. Each write of an item gets a *dot* (replica, counter) and a time of the
-//! hybrid logical clock, and adds one *version*. A replica's version vector names all writes that it has seen, including superseded ones.
+//! An *item* is a string, a field, a member or a key's deadline. Each write of an item gets a *dot* (replica,
+//! counter) and a time of the hybrid logical clock, and adds one *version*. A replica's version vector names
+//! all writes that it has seen, including superseded ones.
 //!
-//! A *change* carries one version and the dots that the item has at the sender. The receiver adds the version unless its vector covers it,
-//! and drops each own version that the sender's vector covers and the sender no longer holds. Updates and repairs use this one rule.
+//! A *change* carries one version and the dots that the item has at the sender. The receiver adds the version
+//! unless its vector covers it, and drops each of its own versions that the sender's vector covers and the
+//! sender no longer holds. Updates and repairs use this one rule. In a *repair*, a replica fetches the
+//! versions that it lacks from another replica, the *source*.
 //!
-//! An increment's version holds its replica's running total. An overwrite records the totals that it has seen as *resets*, which are
-//! subtracted from a concurrent later total.
+//! An increment's version holds its replica's running total. An overwrite records the totals that it has seen
+//! as *resets*, which are subtracted from a concurrent later total.
 //!
-//! Values that a replica restores from `Expired` tombstones get time 0. They lose against every other write and deletion, and two replicas
-//! that restore a count do not double it.
+//! Values that a replica restores from `Expired` tombstones get time 0. They lose against every other write
+//! and deletion, and two replicas that restore a count do not double it.
 
 pub mod control;
 pub mod former;
@@ -26,7 +32,7 @@ use crate::base::canary::{self, Canary};
 use crate::base::{Body, NodeId};
 use bytes::{Buf, BufMut};
 
-/// The lane of the entries that hold a packet instead of a client's commands.
+/// The value of `Origin::lane` that marks an entry that holds a packet instead of a client's commands.
 pub const LANE: u8 = 252;
 
 const STATUS: u8 = 1;
@@ -45,7 +51,8 @@ const LATE_CHANGES: u8 = 19;
 const LISTED_NODES_MAX: usize = 4096;
 const BITMAP_BYTES: usize = (u16::MAX as usize + 1) / 8;
 
-/// The packets that a store has for its core: at most six for each entry. The host takes them before it tells the core of an applied slot.
+/// The packets that a store has for its core: at most six for each entry. The core's driver takes them before
+/// it tells the core of an applied slot.
 pub type Packets = crate::base::mailbox::Mailbox<Packet>;
 
 /// An encoded [`Message`].
@@ -53,7 +60,7 @@ pub type Packets = crate::base::mailbox::Mailbox<Packet>;
 pub struct Packet(pub Body);
 
 impl Packet {
-    /// Whether a replica that gets it from a peer writes it to its log.
+    /// Returns whether a replica that receives this packet from a peer writes it to its log.
     pub(crate) fn needs_log_space(&self) -> bool {
         matches!(self.0.bytes().first(), Some(UPDATE..=CHANGES))
     }
@@ -65,21 +72,21 @@ impl From<Packet> for super::Message {
     }
 }
 
-/// Names a request of a repair. Its answer repeats it.
+/// Identifies a request within a repair. The answer repeats it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RequestId {
     /// The replica that is being repaired.
     pub node: NodeId,
-    /// Rises from a random value, so that an answer to an earlier incarnation does not match.
+    /// Increases from a random start, so that an answer to an earlier incarnation does not match.
     pub number: u64,
 }
 
 /// Some nodes of one level of a Merkle tree. The root is node 0 of level 0.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Nodes {
-    /// Their distance from the root.
+    /// The nodes' distance from the root.
     pub depth: u8,
-    /// Their numbers within the level, rising.
+    /// The nodes' numbers within the level, in ascending order.
     pub numbers: Vec<u16>,
 }
 
@@ -114,16 +121,15 @@ impl Update<'_> {
 /// Asks for the versions that a replica lacks.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChangeRequest<'a> {
-    /// Names the request.
     pub id: RequestId,
-    /// Whether it is the first of its repair.
+    /// Whether this is the first request of its repair.
     pub is_first: bool,
     /// The most bytes of changes that the answer should hold. It holds at least one change.
     /// From feature level 4 on, the upper 32 bits count the further answers that may follow without a request.
     pub bytes_max: u64,
     /// The writes that need not be sent.
     pub known: VersionVector,
-    /// Where to look.
+    /// The leaves in which to look for changes.
     pub scope: Scope,
     /// The cursor of the previous answer for this scope; empty at its beginning.
     pub cursor: &'a [u8],
@@ -134,17 +140,18 @@ pub struct ChangeRequest<'a> {
 pub struct Changes<'a> {
     /// The request's id.
     pub id: RequestId,
-    /// Whether it is the first of its repair, which voids what earlier repairs have staged.
+    /// Whether this is the first answer of its repair. The receiver then discards what earlier repairs have
+    /// staged.
     pub is_first: bool,
     /// Whether the answers so far add up to the source's state at `vector`.
     pub is_last: bool,
-    /// Whether the source is a former host. The receiving core sets it, from feature level 6 on.
+    /// Whether the source is a replica that has been removed from the group. The receiving core sets this,
+    /// from feature level 6 on.
     pub is_late: bool,
     /// The source's vector when it read the changes.
     pub vector: VersionVector,
     /// Where to continue; empty at the end of the scope.
     pub cursor: &'a [u8],
-    /// The changes.
     pub changes: &'a [u8],
 }
 
@@ -154,7 +161,8 @@ impl ChangeRequest<'_> {
 }
 
 impl Changes<'_> {
-    /// The id of an answer that continues this one. A repeated request is answered twice, so it depends on the position and the state.
+    /// Returns the id of the answer that continues this one. A repeated request is answered twice, so the id
+    /// depends on the cursor and on the source's vector.
     pub fn next_id(&self) -> RequestId {
         let input =
             [&self.id.number.to_le_bytes()[..], &self.vector.total().to_le_bytes()[..], self.cursor].concat();
@@ -219,7 +227,7 @@ pub enum Message<'a> {
     Collect(VersionVector),
     /// Store to core.
     Report(Report),
-    /// Store to core: the children in a `Hashes` that differ from the own.
+    /// Store to core: the children in a `Hashes` whose hashes differ from this replica's.
     Differences {
         /// The id in the `Hashes`.
         id: RequestId,
@@ -268,7 +276,7 @@ impl<'a> Message<'a> {
         Packet(Body::new(out.0.into()))
     }
 
-    /// `None` for bytes that are no message.
+    /// Decodes a message. Returns `None` if the bytes are not a valid one.
     pub fn decode(bytes: &'a [u8]) -> Option<Message<'a>> {
         let mut from = Reader(bytes);
         let message = match from.byte()? {

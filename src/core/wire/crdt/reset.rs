@@ -1,4 +1,4 @@
-//! [`Reset`]: the packets of feature level 5, by which a replica that has lost its state makes its peers forget what it had.
+//! [`Reset`]: the packets by which a replica of an eventually consistent group that has lost its state makes its peers forget which writes it had. They need feature level 5.
 
 use super::{Packet, Reader, VersionVector, Writer};
 use crate::base::Body;
@@ -8,9 +8,10 @@ const DONE: u8 = 16;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Reset {
-    /// With the sender's incarnation.
+    /// Asks a peer to forget the sender's progress. The field is the sender's incarnation.
     Request(u64),
-    /// With that incarnation, and a vector that includes all that the sender will ever have of the receiver's lost writes.
+    /// The answer to `Request`. It repeats the request's incarnation. Its vector includes every lost write of
+    /// the receiver that the sender has or will ever have.
     Done(u64, VersionVector),
 }
 
@@ -24,7 +25,7 @@ impl Reset {
         Packet(Body::new(out.0.into()))
     }
 
-    /// `None` for other bytes.
+    /// Decodes a packet. Returns `None` if the bytes are not a valid `Reset`.
     pub fn decode(bytes: &[u8]) -> Option<Reset> {
         let mut from = Reader(bytes);
         let reset = match from.byte()? {

@@ -30,7 +30,7 @@ impl Dot {
         out.put_u8(self.node.0);
         out.put_u64_le(self.counter);
     }
-    /// Takes a dot off the front.
+    /// Decodes a dot from the start of `bytes`, and advances past it.
     #[inline]
     pub fn decode(bytes: &mut &[u8]) -> Option<Dot> {
         let ([node, counter @ ..], rest) = bytes.split_first_chunk::<9>()?;
@@ -42,7 +42,7 @@ impl Dot {
 /// For each replica, how many of its writes are included.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct VersionVector {
-    /// Invariant: the nodes rise, and no counter is 0.
+    /// Invariant: the nodes are in ascending order, and no counter is 0.
     dots: Vec<Dot>,
 }
 
@@ -97,7 +97,7 @@ impl VersionVector {
         out.put_u8(self.dots.len() as u8);
         self.iter().for_each(|dot| dot.encode(out));
     }
-    /// Takes a vector off the front.
+    /// Decodes a vector from the start of `bytes`, and advances past it.
     pub fn decode(bytes: &mut &[u8]) -> Option<VersionVector> {
         (0..bytes.try_get_u8().ok()?).map(|_| Dot::decode(bytes)).collect()
     }

@@ -25,7 +25,8 @@ use std::time::Duration;
 
 /// How long a client may read nothing before its commands are buffered.
 const BUFFER_AFTER: Duration = Duration::from_millis(50);
-/// How long a client with a full backlog may read nothing. One that was seen reading with a full backlog gets `Options::stall_max`.
+/// How long a client with a full backlog may read nothing. A client that was seen reading with a full backlog
+/// gets `Options::stall_max` instead.
 const REJECT_AFTER: Duration = Duration::from_secs(3);
 /// Replaces both longer timeouts while the unsent replies of all connections exceed their limit.
 const CUT_AFTER: Duration = Duration::from_secs(1);
@@ -43,7 +44,8 @@ pub(crate) struct Backlog {
     is_reader: bool,
 }
 
-/// A period in which no send to a connection has completed although its commands wait for that.
+/// A period in which no send to a connection has completed, although its commands wait until replies are
+/// sent.
 #[derive(Clone, Copy)]
 pub(crate) struct Stall {
     sent: u64,
@@ -64,7 +66,7 @@ pub(crate) struct Rejection {
     is_lost: bool,
 }
 
-/// What all connections together hold.
+/// The totals over all connections.
 #[derive(Clone, Copy)]
 pub(crate) struct Totals {
     pub unsent: u64,
@@ -73,7 +75,7 @@ pub(crate) struct Totals {
 
 /// What to do with a stalled connection.
 pub(crate) enum Verdict {
-    /// Look again at `until` at the latest, and meanwhile read from it or not.
+    /// Check again by `until`. `reads` says whether to read from the connection meanwhile.
     Wait { until: Instant, reads: bool },
     /// Its commands are rejected from now on, for this reason.
     Rejected(String),
@@ -82,7 +84,8 @@ pub(crate) enum Verdict {
 }
 
 impl Connection {
-    /// Decides about a connection that is held because of its unread replies. `queued` asks for the length of its socket's send queue.
+    /// Decides what to do with a connection that is held because of its unread replies. `queued` returns the
+    /// length of its socket's send queue.
     pub fn check_stall(
         &mut self,
         now: Instant,
@@ -132,7 +135,8 @@ impl Connection {
         Verdict::Wait { until, reads: false }
     }
 
-    /// Whether to buffer the commands behind one that may wait for ever. `total` is the backlog of all connections.
+    /// Whether to buffer the commands behind one that may block forever. `total` is the backlog of all
+    /// connections.
     pub fn buffers_while_blocked(&mut self, options: &Options, total: usize) -> bool {
         let is_blocked = self.stop == Stop::Blocked && self.session.waits_without_limit();
         let buffers = is_blocked && self.reached_limit(options, total).is_none();
@@ -155,7 +159,7 @@ impl Connection {
         *stall
     }
 
-    /// The client has read replies.
+    /// Ends the stall, because the client has read replies.
     pub fn end_stall(&mut self) {
         if let Some((stall, backlog)) = self.stall.take().zip(self.backlog.as_mut()) {
             backlog.is_reader |= stall.full.is_some();
@@ -188,7 +192,8 @@ impl Connection {
         why
     }
 
-    /// One turn of a connection whose commands are rejected. `is_crowded`: incomplete commands of all connections exceed their limit.
+    /// Runs one turn of a connection whose commands are rejected. `is_crowded` means that the incomplete
+    /// commands of all connections exceed their limit.
     pub fn reject(&mut self, context: &mut SessionContext, is_crowded: bool) -> Stop {
         if self.session.current.span.is_some() && !context.has_space() {
             return Stop::Full;

@@ -1,4 +1,7 @@
-//! What take holds of one connection: its session, the bytes that are not yet commands, and how its socket stands.
+//! The state that the `Take` agent keeps for one connection: its session, its unparsed input, and the state
+//! of its socket.
+//!
+//! A *run* is one call of the session on the connection's input.
 
 mod backlog;
 
@@ -12,11 +15,12 @@ use quorate_core::base::Instant;
 use quorate_resp::parse::Parser;
 use quorate_runtime::io::Fd;
 
-/// Bytes that may wait behind a command that cannot go on before the socket is no longer read from: about one receive buffer.
+/// The socket is no longer read once this many bytes wait behind a command that cannot proceed. It is about
+/// one receive buffer.
 const WAITING_BYTES_MAX: usize = 16 << 10;
 /// An empty buffer keeps at most this much memory.
 const KEPT_BYTES_MAX: usize = 16 << 10;
-/// Only a staged command is longer than this.
+/// Only a command that goes through the log in chunks is longer than this.
 const LARGE_BYTES: usize = 2 << 20;
 
 /// The receiving side's state for one client connection.
@@ -24,7 +28,8 @@ pub(crate) struct Connection {
     pub session: Session,
     pub parser: Parser,
     pub fd: Fd,
-    /// Tells completions of this connection from those of an earlier one of the same seat.
+    /// Distinguishes this connection's I/O completions from those of an earlier connection with the same
+    /// index.
     pub generation: u32,
     pub rest: Rest,
     /// Why the last run ended.
@@ -34,35 +39,37 @@ pub(crate) struct Connection {
     pub sent: u64,
     /// A receive is outstanding.
     pub receiving: bool,
-    /// It has been asked to stop.
+    /// The outstanding receive has been asked to stop.
     pub stopping: bool,
-    /// Nothing more is received: what has come is carried out, then the connection ends.
+    /// No more input is received. The commands that have arrived are executed, and then the connection ends.
     pub ended: bool,
-    /// The end is planned; the seat waits for `Flow::is_gone`.
+    /// `Reply` has been told to close the connection, which now waits for `Flow::is_gone`.
     pub finished: bool,
-    /// The seat stands in the list of those that take looks at every turn.
+    /// The connection is in `Take::watched`, the list that is polled every turn.
     pub watched: bool,
-    /// Until when what still comes is read and dropped, of a connection that is given up: were it closed at once, what its client is still
-    /// sending would reset it, and the client would never read why.
+    /// For a connection that is closed after an error: until when further input is read and dropped. If it
+    /// were closed at once, the input that is still arriving would cause a reset, and the client would never
+    /// read the error.
     pub linger: Option<Instant>,
     /// Bytes received so far.
     pub received: u64,
-    /// What `rest` adds to the totals of all connections: as unfinished commands, and as backlog.
+    /// The bytes that `rest` contributes to the totals over all connections: as unfinished commands, and as
+    /// backlog.
     pub counted: (usize, usize),
     /// Set while the connection is held because of its unread replies.
     pub stall: Option<Stall>,
     pub backlog: Option<Backlog>,
     pub rejection: Option<Rejection>,
-    /// Set while large values are being sent to it.
+    /// Set while large values are being sent to the client.
     pub fetcher: Option<Box<Fetcher>>,
 }
 
-/// Why a seat is not read from.
+/// Why a connection is not read from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Hold {
-    /// What it sent waits for answers, the rings, or its next turn.
+    /// Its input waits for answers, for space in the queues, or for its next turn.
     Unfinished,
-    /// It does not take its replies.
+    /// The client does not read its replies.
     Unread,
 }
 
@@ -92,7 +99,7 @@ impl Connection {
         }
     }
 
-    /// Whether another run can do something that the last could not.
+    /// Whether another run can make progress that the last could not.
     pub fn can_go_on(&self) -> bool {
         match self.stop {
             Stop::Budget | Stop::Full => true,
@@ -105,7 +112,7 @@ impl Connection {
         }
     }
 
-    /// Whether take has something to do for it at a later turn, whatever comes.
+    /// Whether `Take` has work for this connection at a later turn, even without new input.
     pub fn waits(&self) -> bool {
         self.finished
             || self.ended
@@ -113,13 +120,13 @@ impl Connection {
             || !matches!(self.stop, Stop::Starved | Stop::Blocked)
     }
 
-    /// Whether the connection has said all that it will be heard to say.
-    pub fn is_at_its_end(&self, now: Instant) -> bool {
+    /// Whether all input that will ever be processed has been processed.
+    pub fn has_input_ended(&self, now: Instant) -> bool {
         let lingers = !self.ended && self.linger.is_some_and(|until| now < until);
         (self.session.input.is_closing && !lingers) || (self.ended && self.stop == Stop::Starved)
     }
 
-    /// Why this connection should not be read from, if so. `unsent` is that of all connections.
+    /// Why this connection should not be read from, if so. `unsent` is the unsent bytes of all connections.
     pub fn hold(&self, options: &Options, unsent: u64) -> Option<Hold> {
         let own = self.session.flow.unsent();
         let many = options.unsent_bytes_max < own || options.unsent_bytes_total_max < unsent;
@@ -131,8 +138,8 @@ impl Connection {
     }
 }
 
-/// Bytes of a connection that are not yet commands. What is taken from the front is given up only when it is the larger part, so that
-/// however small the steps are, each byte is moved a bounded number of times.
+/// A connection's unparsed input. Consumed bytes are discarded only once they are the larger part of the
+/// buffer, so each byte is moved a bounded number of times, however small the steps are.
 #[derive(Debug, Default)]
 pub(crate) struct Rest {
     bytes: Vec<u8>,
@@ -162,7 +169,7 @@ impl Rest {
             self.bytes.copy_within(self.start.., 0);
             self.bytes.truncate(self.bytes.len() - self.start);
             self.start = 0;
-            // The memory of a large command is given back although more follows it.
+            // Free the memory of a large command even though more input follows it.
             if LARGE_BYTES < count {
                 self.bytes.shrink_to_fit();
             }

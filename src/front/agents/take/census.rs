@@ -1,4 +1,5 @@
-//! What [`Take`] does for `CLIENT LIST`, `CLIENT KILL` and a reload of the settings.
+//! What [`Take`] does for `CLIENT LIST`, `CLIENT KILL` and a reload of the settings. These reach all front
+//! ends of a node as requests of the shared *census*.
 
 use super::Take;
 use crate::replies::plan::Plan;
@@ -14,7 +15,7 @@ impl Take {
         usize::from(request != self.census && self.close_and_describe(request, driver))
     }
 
-    /// Returns false if it has to wait for space among the plans.
+    /// Carries out a request. Returns false if it has to wait for space in the queue to the `Reply` agent.
     #[cold]
     fn close_and_describe(&mut self, request: u64, driver: &mut dyn Driver) -> bool {
         let front_ends = self.context.front_ends.clone();

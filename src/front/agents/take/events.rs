@@ -1,4 +1,8 @@
-//! What [`Take`] does with its mail from the hub: it runs the blocked connections that are woken, and plans the messages of subscribers.
+//! Handles the events that [`Take`] gets from the hub, which distributes key changes and published messages
+//! to a node's front ends.
+//!
+//! It runs the blocked connections that are woken, and queues the messages of subscribers as *plans* for the
+//! `Reply` agent.
 
 use super::Take;
 use crate::agents::connection::Connection;
@@ -37,7 +41,8 @@ impl Take {
     #[inline(never)]
     fn deliver(&mut self, driver: &mut dyn Driver) -> usize {
         let SessionContext { subscribers, directory, options, unsent, .. } = &mut self.context;
-        // While the ring is full, further messages wait here once instead of once per subscriber.
+        // While the queue of plans is full, further messages wait here as one copy instead of one per
+        // subscriber.
         let mut done =
             if subscribers.ready.is_empty() { subscribers.deliver(directory, options, *unsent) } else { 0 };
         while 0 < self.ports.plans.space()
@@ -58,7 +63,8 @@ impl Take {
         done
     }
 
-    /// Plans a subscriber's messages. If some remain the ring is full, so no reply can overtake them.
+    /// Queues the plans for a subscriber's messages. If some remain, the queue is full, so no reply can
+    /// overtake them.
     pub(super) fn plan_messages(&mut self, index: u32) {
         while 0 < self.ports.plans.space()
             && let Some(plan) = self.context.subscribers.next_plan(index)

@@ -1,7 +1,12 @@
-//! The agent that hears clients: accepts, receives, has sessions make plans of what came, and hands batches to the replica.
+//! The agent that receives from clients: it accepts connections, runs their sessions on the input, and passes
+//! batches of commands to the replica.
 //!
-//! A receive buffer is parsed in place; only what is cut or cannot go on yet is copied. A connection that cannot go on is looked at
-//! once a turn (`watched`); one that can costs nothing but its own bytes.
+//! A session also produces *plans*, which tell the `Reply` agent where each connection's next replies come
+//! from.
+//!
+//! A receive buffer is parsed in place. Only a partial command, or input that cannot proceed yet, is copied.
+//! A connection that cannot proceed is polled once per turn (`watched`). Any other costs only the work on its
+//! own input.
 
 mod census;
 mod disconnect;
@@ -33,7 +38,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Where plans and demands go, and what comes back.
+/// The queues and counters that connect `Take` to the other agents.
 pub struct TakePorts {
     /// Reply plans, to `front::reply`.
     pub plans: Producer<Planned>,
@@ -50,67 +55,70 @@ pub struct Take {
     dispatcher: Dispatcher,
     slot: u8,
     listener: Option<Fd>,
-    /// Of a node with several shards.
+    /// The client port that the shards share, on a node with several shards.
     port: Option<SharedPort>,
-    /// Connections that are accepted and not yet seated. With `open` at most `connections_max`.
+    /// The connections that are accepted and have no session yet. Together with `open`, they number at most
+    /// `connections_max`.
     arrivals: VecDeque<Fd>,
     connections: Vec<Option<Connection>>,
     free: Vec<u32>,
-    /// The seats that were not authenticated when they were taken, by client id.
+    /// The connections that were not authenticated when they were opened, by client id.
     unauthenticated: Unauthenticated<u32>,
-    /// Number of seats taken.
+    /// The number of open connections.
     open: usize,
     /// This shard's part of `Facts::connections`.
     open_published: usize,
     /// The node is draining, and this shard has answered and closed all its connections.
     is_drained: bool,
-    /// Seats that are looked at every turn; each stands here at most once.
+    /// The connections that are polled every turn. Each is listed at most once.
     watched: Vec<u32>,
-    /// Seats that have a `fetcher`.
+    /// The connections that have a `fetcher`.
     streaming: Vec<u32>,
-    /// Lives given so far.
+    /// The generation number of the newest connection.
     last_generation: u32,
-    /// Bytes of all seats that are not yet commands, without backlogs.
+    /// The unparsed bytes of all connections, excluding backlogs.
     rest_bytes: usize,
-    /// Bytes of all backlogs.
+    /// The bytes of all backlogs: the commands buffered for clients that are blocked or do not read their
+    /// replies.
     backlog_bytes: usize,
-    /// Lines for the log, and how many more there were since they were last taken.
+    /// Warnings for the log. `warnings_dropped` counts those that did not fit since they were last taken.
     warnings: Vec<String>,
     warnings_dropped: u64,
-    /// `Settled::broken` when it was last looked at.
+    /// The value of `Settled::broken` at the last check.
     broken: u64,
-    /// When the next connection that does not read is given up, or looked for.
+    /// When the next timer of a connection expires, or the next search for connections that do not read is
+    /// due.
     wake: Option<Instant>,
-    /// When connections that do not read are looked for again.
+    /// When to search again for connections that do not read.
     search_at: Instant,
     /// Why no more connections can be accepted.
-    deaf: Option<String>,
-    /// Nanoseconds from the first command of a write batch to the batch's leaving.
+    accept_error: Option<String>,
+    /// Nanoseconds from the first command of a write batch until the batch is submitted.
     receive: Histogram<u64>,
     activity: Activity,
-    /// The `Access::epoch` that all seats have followed.
+    /// The `Access::epoch` whose users have been applied to all connections.
     users_epoch: u64,
-    /// The last request of the `Census` that it has answered.
+    /// The last request of the `Census` that this front end has answered.
     census: u64,
-    /// The `Discovery::disconnections` that it has carried out.
+    /// The value of `Discovery::disconnections` that this front end has acted on.
     disconnections: u64,
 }
 
 /// The token value that identifies the accept operation.
 const LISTEN: u64 = u64::MAX;
-/// How long a connection that is given up is still read from.
+/// How long input is still read, and dropped, from a connection that is closed after an error.
 const LINGER: Duration = Duration::from_secs(1);
-/// Of sends to connections that are refused; the socket stands below.
+/// Marks the token of a send to a refused connection. The low bits hold the socket.
 const REFUSAL: u64 = 1 << 63;
 const GENERATION_MASK: u32 = REFUSAL.wrapping_shr(32) as u32 - 1;
-/// How often connections are looked for that do not read.
+/// How often to search for connections that do not read their replies.
 const SEARCH_EVERY: Duration = Duration::from_secs(1);
-/// Most warnings about clients that are logged per second.
+/// The maximum number of warnings about clients that are logged per second.
 const WARNINGS_MAX: usize = 8;
 const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
 
 impl Take {
-    /// Listens once it is started.
+    /// Creates the agent. It begins to listen when it is started.
     pub fn new(options: Options, view: View, ports: TakePorts) -> Take {
         Take {
             context: SessionContext::new(options, view),
@@ -136,7 +144,7 @@ impl Take {
             broken: 0,
             wake: None,
             search_at: Instant::ZERO,
-            deaf: None,
+            accept_error: None,
             receive: latencies(),
             activity: Activity::default(),
             users_epoch: 0,
@@ -145,14 +153,14 @@ impl Take {
         }
     }
 
-    /// Connects it to the exchange, through which it reaches every group of the node.
+    /// Connects the agent to the exchange, through which it reaches every group of the node.
     pub fn dispatching(mut self, dispatcher: Dispatcher) -> Take {
         self.context.has_coordinator =
             dispatcher.identify(self.context.view.node, self.context.view.incarnation);
         Take { dispatcher, ..self }
     }
 
-    /// Makes it share the client address with the front ends of other shards.
+    /// Shares the client address with the front ends of other shards.
     pub fn sharing(self, port: SharedPort) -> Take {
         Take { port: Some(port), ..self }
     }
@@ -176,14 +184,15 @@ impl Take {
         Token { agent: self.slot, value: u64::from(generation) << 32 | u64::from(index) }
     }
 
-    /// Makes it the front end of shard `shard`, which routes commands to the groups of `routes`. Without this it serves the one group
-    /// that its [`View`] describes. The views of all shards must share one [`Facts`](crate::Facts).
+    /// Makes the agent the front end of shard `shard`, which routes commands to the groups of `routes`.
+    /// Without this it serves the one group that its [`View`] describes. The views of all shards must share
+    /// one [`Facts`](crate::Facts).
     pub fn routing(mut self, routes: Latest<Routes>, shard: u8) -> Take {
         self.context.route_by(routes, shard);
         self
     }
 
-    // ---- connections come ---------------------------------------------------------------------------------------
+    // ---- New connections ----
 
     fn arrive(&mut self, fd: Fd, driver: &mut dyn Driver) {
         if self.context.draining {
@@ -197,7 +206,7 @@ impl Take {
         self.arrivals.push_back(fd);
     }
 
-    /// Seats those who have come, as far as reply can hear of them.
+    /// Opens sessions for the accepted connections, as far as the queue of plans has space.
     fn admit_arrivals(&mut self, driver: &mut dyn Driver) -> usize {
         let mut admitted = 0;
         while let Some((fd, _)) = self.port.as_ref().and_then(|port| port.take(driver)) {
@@ -249,16 +258,17 @@ impl Take {
         self.follow_up(index, driver);
     }
 
-    // ---- their bytes --------------------------------------------------------------------------------------------
+    // ---- Input ----
 
-    /// Has a session take what it can: of `fresh` bytes in place, or of those that were left, with the fresh ones behind them.
+    /// Parses and runs a connection's buffered input, followed by `fresh`. If nothing is buffered, `fresh` is
+    /// parsed in place.
     fn run(&mut self, index: u32, fresh: &[u8]) {
         if !self.context.subscribers.ready.is_empty() {
             self.plan_messages(index);
         }
         let Some(conn) = self.connections[index as usize].as_mut() else { return };
         conn.session.input.is_ending = conn.ended;
-        // Before the run: an answer that comes meanwhile is news.
+        // Read the counters before the run, so that an answer that arrives during it counts as progress.
         conn.answered = conn.session.flow.answered();
         conn.sent = conn.session.flow.sent();
         self.context.plans_space = self.ports.plans.space();
@@ -280,12 +290,13 @@ impl Take {
         };
         self.activity.count(&self.context, index as usize, before, fresh.len());
         self.recount(index);
-        self.bound_rest(index);
+        self.limit_partial_input(index);
         self.hand_plans(index);
     }
 
-    /// Unfinished commands of all connections together have a bound: whoever passes it is told so and closed.
-    fn bound_rest(&mut self, index: u32) {
+    /// Enforces the limit on the unfinished commands of all connections. The connection that exceeds it gets
+    /// an error and is closed.
+    fn limit_partial_input(&mut self, index: u32) {
         let Some(conn) = self.connections[index as usize].as_mut() else { return };
         let is_over_limit = self.context.options.partial_bytes_max < self.rest_bytes;
         let must_give_up = is_over_limit && !conn.rest.is_empty() && conn.stop == Stop::Starved;
@@ -312,7 +323,8 @@ impl Take {
         }
     }
 
-    /// Ends a connection that has begun a command and not said who it is: those who have come first.
+    /// Closes an unauthenticated connection that has an unfinished command, so that authenticated clients
+    /// have priority. Returns whether it closed one.
     fn evict_unauthenticated(&mut self) -> bool {
         let is_unauthenticated = |conn: &Connection| {
             !conn.session.login.is_authenticated && !conn.finished && !conn.rest.is_empty()
@@ -340,16 +352,17 @@ impl Take {
         }
     }
 
-    // ---- what follows from where a seat stands ------------------------------------------------------------------
+    // ---- Connection state ----
 
-    /// After anything has happened to a seat: ends it, reads from it or not, has it watched or not.
+    /// Call this after any event on a connection. It closes the connection if that is due, starts or stops
+    /// receiving, and adds the connection to `watched` if needed.
     fn follow_up(&mut self, index: u32, driver: &mut dyn Driver) {
         let place = index as usize;
         let Some(conn) = self.connections[place].as_mut() else { return };
         if conn.session.flow.is_broken() && !conn.finished {
             conn.ended = true;
             self.finish(index, Plan::Abandon);
-        } else if conn.is_at_its_end(self.context.now) && !conn.finished {
+        } else if conn.has_input_ended(self.context.now) && !conn.finished {
             self.finish(index, Plan::Close);
         }
         let Some(conn) = self.connections[place].as_mut() else { return };
@@ -398,7 +411,8 @@ impl Take {
         }
     }
 
-    /// Plans the end of a connection; later, when the ring is full.
+    /// Tells `Reply` to end a connection. If the queue of plans is full, this does nothing and is repeated
+    /// later.
     fn finish(&mut self, index: u32, plan: Plan) {
         let Some(conn) = self.connections[index as usize].as_mut() else { return };
         if self.ports.plans.push(Planned { conn_id: index, plan }).is_ok() {
@@ -457,7 +471,7 @@ impl Take {
         }
     }
 
-    /// Brings the totals up to date after a seat's `rest` has changed.
+    /// Updates the totals after a connection's `rest` has changed.
     fn recount(&mut self, index: u32) {
         let Some(conn) = self.connections[index as usize].as_mut() else { return };
         if conn.stop == Stop::Starved {
@@ -470,8 +484,8 @@ impl Take {
         self.backlog_bytes = self.backlog_bytes + backlog - backlog_before;
     }
 
-    /// Looks at the seats that wait for something. Returns how much was done.
-    fn attend(&mut self, driver: &mut dyn Driver) -> usize {
+    /// Polls the connections in `watched`. Returns how much was done.
+    fn poll_watched(&mut self, driver: &mut dyn Driver) -> usize {
         let before = self.context.counters.commands + self.context.queued_parts;
         let mut freed = 0;
         for position in 0..self.watched.len() {
@@ -488,7 +502,8 @@ impl Take {
             if !conn.finished && (conn.can_go_on() || is_due) {
                 self.run(index, &[]);
             }
-            // Stays in the list unless `follow_up` finds nothing to wait for: it stands in line already.
+            // The connection is already in `watched`, so `follow_up` does not add it again. It is removed
+            // below if it no longer waits.
             self.follow_up(index, driver);
         }
         let connections = &mut self.connections;
@@ -555,8 +570,8 @@ impl Take {
         submitted
     }
 
-    /// Finds connections that have broken or do not read while they are silent themselves. All are looked at, so only when some must
-    /// be there, and those that do not read once in a while.
+    /// Finds idle connections that have broken or do not read their replies. This scans all connections, so
+    /// it runs only after a connection has broken, or periodically while many bytes are unsent.
     fn search(&mut self, driver: &mut dyn Driver) {
         let unread = self.context.options.unsent_bytes_max < self.ports.settled.unsent.get();
         let due = unread && self.search_at <= self.context.now;
@@ -582,7 +597,7 @@ impl Take {
         self.wake = Some(self.wake.map_or(at, |wake| wake.min(at)));
     }
 
-    /// Nothing more is accepted or read; what has come is answered.
+    /// Stops accepting connections and reading input. The commands that have arrived are still answered.
     fn begin_drain(&mut self, driver: &mut dyn Driver) {
         self.context.draining = true;
         self.context.front_ends.set_closed();
@@ -602,7 +617,7 @@ impl Take {
         }
     }
 
-    /// Hands the batches to the replica that are to leave.
+    /// Passes the batches that are due to the replica.
     fn send_requests(&mut self, driver: &dyn Driver) -> usize {
         let context = &mut self.context;
         context.close_due_batches();
@@ -618,12 +633,12 @@ impl Take {
         count.max(self.dispatcher.work(context.now, &mut self.ports.requests))
     }
 
-    /// Publishes the numbers that concern the whole node.
+    /// Updates the counters that concern the whole node.
     fn publish(&mut self) {
         let SessionContext { front_ends, view, counters, groups, shard, draining, .. } = &self.context;
         self.context.publish_pause();
         front_ends.publish(*shard, counters.commands, counters.bytes_in);
-        // All shards add to the same number.
+        // All shards add to the same counter.
         if self.open != self.open_published {
             view.facts.connections.add((self.open as u64).wrapping_sub(self.open_published as u64));
             self.open_published = self.open;
@@ -636,14 +651,14 @@ impl Take {
         }
     }
 
-    /// A receive has ended, or brought bytes.
+    /// Handles the completion of a receive, which has brought bytes or has ended.
     fn received(&mut self, completion: Completion, driver: &mut dyn Driver) {
         let index = completion.token.value as u32;
         let generation = (completion.token.value >> 32) as u32;
         let live = |conn: &&mut Connection| conn.generation == generation && !conn.finished;
         let conn = self.connections.get_mut(index as usize).and_then(|s| s.as_mut()).filter(live);
         let Some(conn) = conn else {
-            // Of a connection that is over, or nearly: nobody is interested.
+            // The connection is closed or closing, so its input is dropped.
             if let Outcome::Received { buffer, .. } = completion.outcome {
                 driver.recycle(buffer);
             }
@@ -676,7 +691,7 @@ impl Take {
         if conn.stop == Stop::Starved || conn.rejection.is_some() {
             return self.run(index, bytes);
         }
-        // Its turn comes with the others that wait.
+        // The connection is already waiting, so its input is buffered until its turn.
         conn.rest.append(bytes);
         self.recount(index);
     }
@@ -704,8 +719,9 @@ impl Agent for Take {
     fn complete(&mut self, completion: Completion, driver: &mut dyn Driver) {
         self.context.now = driver.now();
         self.context.clock = driver.clock();
-        // A client's next commands can arrive before `work` runs again. Its answered ones must not count as load any more.
-        // Nor does anything wake an idle front end to tell it that the node has loaded its data, or has other routes.
+        // Refresh here too. A client's next commands can arrive before `work` runs again, and its answered
+        // commands must no longer count as load. Also, nothing wakes an idle front end when the node has
+        // loaded its data or has new routes.
         if self.context.groups.has_answered_writes(&self.ports.settled)
             || self.context.groups.is_outdated(self.context.now)
         {
@@ -722,9 +738,9 @@ impl Agent for Take {
                     self.arrive(fd, driver);
                 }
             }
-            // The driver goes on by itself after whatever passes.
+            // The driver retries transient errors by itself, so this one is permanent.
             Outcome::Failed { error, .. } if value == LISTEN && self.listener.is_some() => {
-                self.deaf =
+                self.accept_error =
                     Some(format!("cannot accept client connections any more ({error}); restart the node"));
             }
             _ if value == LISTEN => {}
@@ -747,7 +763,7 @@ impl Agent for Take {
         self.follow_users(driver);
         self.follow_disconnections(driver);
         self.search(driver);
-        done += self.attend(driver);
+        done += self.poll_watched(driver);
         done += self.follow_events(driver);
         done += self.fetch_values(driver);
         done += self.answer_census(driver);
@@ -763,7 +779,7 @@ impl Agent for Take {
     }
 
     fn failure(&self) -> Option<String> {
-        self.deaf.clone()
+        self.accept_error.clone()
     }
 
     fn take_warnings(&mut self) -> Vec<String> {

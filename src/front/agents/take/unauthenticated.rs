@@ -6,9 +6,11 @@ use crate::replies::plan::Plan;
 use quorate_runtime::io::Driver;
 
 impl Take {
-    /// Counts a new connection as open. At the limit, it displaces one that has not authenticated, of this front end if it can.
+    /// Counts a new connection as open. At the limit, it displaces an unauthenticated connection, preferably
+    /// of this front end.
     pub(super) fn admit(&mut self, driver: &mut dyn Driver) -> bool {
-        // Otherwise the same connection would make room for two.
+        // Serve the other front ends' requests first, or one displaced connection would be counted for two
+        // new ones.
         self.displace_for_others(driver);
         let limit = self.context.options.connections_max;
         // The displaced connection counts until it is closed, a turn later.
@@ -17,7 +19,7 @@ impl Take {
         self.context.front_ends.admit(if has_displaced { usize::MAX } else { limit })
     }
 
-    /// Makes room for the connections that other front ends have admitted beyond the limit.
+    /// Displaces connections on behalf of other front ends, which have admitted new ones beyond the limit.
     #[inline]
     pub(super) fn displace_for_others(&mut self, driver: &mut dyn Driver) {
         while 0 < self.context.front_ends.displacements(self.context.shard).get()

@@ -1,4 +1,4 @@
-//! What [`Take`] does about users: it applies each new table to the connections that are idle too.
+//! The part of [`Take`] that applies each new table of users to all connections, including idle ones.
 
 use super::Take;
 use crate::UserSource;
@@ -6,7 +6,7 @@ use quorate_runtime::io::Driver;
 use quorate_runtime::meter::Report;
 
 impl Take {
-    /// Says where its users come from. Without this there is only the user `default`.
+    /// Sets the source of the users. Without this there is only the user `default`.
     pub fn with_users(mut self, source: UserSource) -> Take {
         self.context.access.set_source(source);
         self

@@ -1,4 +1,5 @@
-//! The front ends of several nodes and shards on real stores: who gets an element, what ends a wait, and changes of users.
+//! Tests the front ends of several nodes and shards on real stores: which blocked client gets an element,
+//! what ends a wait, and changes of users.
 
 use super::group_tests::entry_after;
 use super::group_tests::{catalog, routes};
@@ -17,7 +18,7 @@ use std::borrow::BorrowMut;
 /// Front ends 0 and 1 are the shards of node 1, and 2 and 3 those of node 2. Node 3, with 4 and 5, has no replica.
 const FRONT_ENDS: usize = 6;
 const REPLICAS: usize = 2;
-/// Where a client waits, and where a later one asks.
+/// Pairs of front ends: the one on which a client waits, and the one on which a later client asks.
 const PLACES: [(usize, usize); 7] = [(0, 0), (1, 0), (2, 0), (4, 0), (0, 4), (4, 4), (5, 4)];
 const CREATE: &str = "XGROUP CREATE q g $ MKSTREAM";
 const CONSUME: &str = "XREADGROUP GROUP g c BLOCK 0 STREAMS q >";

@@ -108,9 +108,9 @@ impl Node {
     pub fn view(&self, group: u32) -> Arc<GroupView> {
         self.routes.latest().groups[&GroupId(group)].clone()
     }
-    /// Turns until no further batch leaves.
+    /// Runs turns until no further batch is submitted.
     fn collect(&mut self) {
-        // The first turn finds gathered writes, and the second lets them leave.
+        // The first run finds the gathered writes, and the second submits them.
         self.front_end.run();
         self.front_end.linger();
         for request in std::mem::take(&mut self.front_end.waiting) {

@@ -23,7 +23,7 @@ impl Node {
         self.front_end.driver.at(fd).is_fast = true;
         fd
     }
-    /// Answers the batches that have left.
+    /// Answers the batches that have been submitted.
     fn step(&mut self) {
         for request in std::mem::take(&mut self.front_end.waiting) {
             let (mut replies, now) = (Replies::default(), self.front_end.driver.now);
@@ -92,7 +92,7 @@ fn encode(commands: &[&[&str]]) -> Vec<u8> {
     commands.iter().map(one).collect::<String>().into_bytes()
 }
 
-/// No two of its chunks are equal.
+/// A value in which no two chunks are equal.
 fn value(seed: usize, len: usize) -> String {
     let mut text: String =
         (0..=len / 1000).map(|line| format!("{:<1000}", seed * 1_000_000 + line)).collect();

@@ -1,4 +1,5 @@
-//! Take and reply together over sockets in memory, with a store in between that answers `+OK` to everything when it is told to.
+//! Tests `Take` and `Reply` together over in-memory sockets, with a fake store that answers `+OK` to
+//! everything on request.
 
 mod backlog;
 mod blocking_tests;
@@ -43,9 +44,9 @@ struct Socket {
     input: Vec<u8>,
     /// What the client has read.
     output: Vec<u8>,
-    /// The client takes nothing.
+    /// The client does not read.
     stalled: bool,
-    /// It is received from in large pieces.
+    /// Input is delivered in large parts.
     is_fast: bool,
     /// Length of the send queue.
     queued: u64,
@@ -57,7 +58,7 @@ struct Socket {
     send: Option<(Token, Vec<Bytes>)>,
 }
 
-/// A driver of sockets only.
+/// A `Driver` that supports only sockets.
 #[derive(Default)]
 struct Sockets {
     now: Instant,
@@ -191,7 +192,7 @@ impl Driver for Sockets {
     }
 }
 
-/// A front, and the rings around it.
+/// A front end and the queues around it.
 struct FrontEnd {
     driver: Sockets,
     take: Take,
@@ -200,7 +201,7 @@ struct FrontEnd {
     answers: Producer<Answer>,
     refusals: Producer<Answer>,
     waiting: Vec<Demand>,
-    /// Answers come as soon as something is demanded.
+    /// Whether requests are answered at once.
     prompt: bool,
     view: crate::View,
     sockets: u32,
@@ -233,13 +234,13 @@ impl FrontEnd {
         front_end.reply.start(REPLY, &mut front_end.driver).unwrap();
         front_end
     }
-    /// A front on a node with a replica. The test answers for the store.
+    /// A front end on a node with a replica. The test answers for the store.
     fn with_replica(options: Options) -> FrontEnd {
         let front_end = FrontEnd { prompt: false, ..FrontEnd::new(options) };
         front_end.take.hub().connect(&[Arc::new(NoDoorbell) as Arc<dyn Doorbell>], None);
         front_end
     }
-    /// Passes an event of the store to the front.
+    /// Passes an event of the store to the front end.
     fn happen(&mut self, class: events::Class, subject: &str, body: &str) {
         let (hub, mut events) = (self.take.hub(), events::Events::default());
         events.listen(hub.wanted());
@@ -263,7 +264,7 @@ impl FrontEnd {
         self.driver.at(fd).input.extend_from_slice(bytes);
         self.run();
     }
-    /// What the client has read since it was last asked.
+    /// What the client has read since the last call.
     fn received(&mut self, fd: Fd) -> String {
         String::from_utf8(std::mem::take(&mut self.driver.at(fd).output)).unwrap()
     }
@@ -290,13 +291,13 @@ impl FrontEnd {
             self.answers.push(answer).unwrap();
         }
     }
-    /// Turns until what gathers behind a batch that is on its way has left.
+    /// Advances the time and runs until the commands gathered behind a batch in flight have been submitted.
     fn linger(&mut self) {
         self.driver.now = self.driver.now.after(Lingering::LEADER.linger);
         self.run();
     }
-    /// Turns until nothing happens any more, as a core does it: it sleeps when no agent did anything, whatever has completed. Returns the
-    /// number of turns.
+    /// Runs turns until the agents are idle, and returns their number. Like the real event loop, it stops
+    /// when no agent did any work, even if I/O has completed.
     fn run(&mut self) -> usize {
         let mut completions = Vec::new();
         for turn in 0..10_000 {
@@ -347,7 +348,7 @@ fn clients_are_answered_each_in_its_order() {
 }
 
 #[test]
-fn one_connection_too_many_is_told_so_and_a_place_that_is_left_is_given_again() {
+fn a_connection_beyond_the_limit_gets_an_error_and_a_freed_slot_is_reused() {
     let mut front_end = FrontEnd::new(small());
     let fds: Vec<Fd> = (0..4).map(|_| front_end.connect()).collect();
     assert_eq!(front_end.received(fds[3]), "-ERR max number of clients reached\r\n");
@@ -408,7 +409,7 @@ fn rings_that_are_full_hold_clients_back_and_lose_nothing() {
 }
 
 #[test]
-fn who_does_not_read_is_not_read_from_and_goes_on_when_it_reads() {
+fn a_client_that_does_not_read_is_paused_until_it_reads() {
     let mut front_end = FrontEnd::new(small());
     let fd = front_end.connect();
     front_end.driver.at(fd).stalled = true;
@@ -422,7 +423,7 @@ fn who_does_not_read_is_not_read_from_and_goes_on_when_it_reads() {
 }
 
 #[test]
-fn who_does_not_read_for_too_long_is_given_up() {
+fn a_client_that_does_not_read_for_too_long_is_closed() {
     let mut front_end = FrontEnd::new(Options { stall_max: Duration::from_secs(5), ..small() });
     let fd = front_end.connect();
     front_end.driver.at(fd).stalled = true;
@@ -439,7 +440,7 @@ fn who_does_not_read_for_too_long_is_given_up() {
 }
 
 #[test]
-fn who_does_not_read_while_all_have_too_much_unread_is_given_up_soon() {
+fn a_client_that_does_not_read_is_closed_soon_when_the_total_limit_is_exceeded() {
     let mut front_end = FrontEnd::new(Options { unsent_bytes_total_max: 150, ..small() });
     let (deaf, also, reader) = (front_end.connect(), front_end.connect(), front_end.connect());
     for fd in [deaf, also] {
@@ -457,7 +458,7 @@ fn who_does_not_read_while_all_have_too_much_unread_is_given_up_soon() {
     assert_eq!(front_end.view.facts.connections.get(), 1);
 }
 
-/// Commands that are with the store: how many, and the longest replies that they may get together.
+/// The number of commands that wait for the store.
 fn asked(front_end: &FrontEnd) -> usize {
     let bodies = front_end.waiting.iter().map(|request| match request {
         Demand::Group(_) => unreachable!("only group 1 runs here"),
@@ -468,7 +469,7 @@ fn asked(front_end: &FrontEnd) -> usize {
 }
 
 #[test]
-fn a_pipeline_of_long_replies_is_carried_out_as_its_replies_have_room() {
+fn a_pipeline_of_long_replies_runs_only_as_fast_as_its_replies_fit() {
     const VALUE: usize = 1 << 20;
     for (command, before) in [("GET k\r\n", ""), ("GET k\r\n", "SET x 1\r\n"), ("GETEX k\r\n", "")] {
         let mut front_end = FrontEnd::new(Options { unsent_bytes_max: 4 << 20, ..Options::at("x") });
@@ -512,7 +513,7 @@ fn one_long_value_does_not_make_the_replies_of_other_keys_look_long() {
     view.facts.extent.longest_string.set(VALUE);
     view.facts.extent.largest_record.set(2 * VALUE);
     let options = Options { unsent_bytes_max: 4 << 20, ..Options::at("x") };
-    // A write that is on its way.
+    // A write that is still in flight.
     let set = |key: &str| {
         let half = VALUE as usize / 2;
         format!("*3\r\n$3\r\nSET\r\n${}\r\n{key}\r\n${half}\r\n{}\r\n", key.len(), "v".repeat(half))
@@ -566,7 +567,7 @@ fn replies_of_all_connections_are_made_within_a_bound_and_short_ones_do_not_wait
 }
 
 #[test]
-fn unfinished_commands_of_all_have_a_bound() {
+fn unfinished_commands_of_all_connections_have_a_limit() {
     let mut front_end = FrontEnd::new(Options { partial_bytes_max: 1500, ..Options::at("x") });
     let (a, b) = (front_end.connect(), front_end.connect());
     front_end.say(a, format!("*2\r\n$4\r\nECHO\r\n$2000\r\n{}", "x".repeat(900)).as_bytes());
@@ -583,7 +584,7 @@ fn unfinished_commands_of_all_have_a_bound() {
 }
 
 #[test]
-fn strangers_with_unfinished_commands_make_room_for_clients() {
+fn unauthenticated_connections_with_unfinished_commands_are_evicted_first() {
     let password = Some("secret".to_string());
     let mut front_end = FrontEnd::new(Options { partial_bytes_max: 1500, password, ..Options::at("x") });
     let (anonymous, client) = (front_end.connect(), front_end.connect());
@@ -595,7 +596,8 @@ fn strangers_with_unfinished_commands_make_room_for_clients() {
     assert!(front_end.received(client).ends_with("xxx\r\n"));
 }
 
-/// Were what still comes kept, the socket would soon be read no more, and the client be reset before it has read why.
+/// If later input were buffered, the socket would soon no longer be read, and the client would get a reset
+/// before it has read the error.
 #[test]
 fn all_that_comes_after_an_error_is_read_and_dropped() {
     let mut front_end = FrontEnd::new(Options::at("x"));

@@ -90,7 +90,7 @@ fn notifications_follow_their_flags() {
 #[test]
 fn a_slow_subscriber_is_disconnected_at_the_limit_and_the_others_miss_nothing() {
     let mut front_end = FrontEnd::with_replica(Options { subscriber_bytes_max: 100_000, ..Options::at("x") });
-    // More subscribers than the ring has space for plans.
+    // More subscribers than fit the queue to the `Reply` agent.
     let fds: Vec<Fd> = (0..100).map(|_| front_end.connect()).collect();
     fds.iter().for_each(|fd| _ = ask(&mut front_end, *fd, "SUBSCRIBE a"));
     front_end.driver.at(fds[0]).stalled = true;

@@ -1,4 +1,4 @@
-//! What node 1 of three tells Sentinel clients, with the test in the place of the other nodes' heartbeats.
+//! Tests what node 1 of three tells Sentinel clients. The test simulates the other nodes' heartbeats.
 
 use super::group_tests::{Node, catalog, routes};
 use super::*;
@@ -10,7 +10,7 @@ struct Sentinel {
     node: Node,
     watch: MasterWatch,
     health: Health,
-    /// Of nodes 2 and 3.
+    /// The reports of nodes 2 and 3.
     reports: [Report; 2],
 }
 
@@ -45,7 +45,7 @@ impl Sentinel {
         (fd, self.node.ask(fd, commands))
     }
 
-    /// The reply, also if it is held back.
+    /// Returns the reply, even if it is delayed.
     fn ask(&mut self, commands: &str) -> String {
         let (fd, reply) = self.open(commands);
         self.pass(2);

@@ -7,7 +7,7 @@ use quorate_catalog::ClassState;
 use quorate_core::base::Latest;
 use std::collections::BTreeSet;
 
-/// The strings of a reply that holds no others.
+/// The strings of a reply that contains only strings.
 fn strings(reply: &str) -> Vec<String> {
     reply.split(' ').filter(|word| !word.starts_with(['*', '$'])).map(String::from).collect()
 }

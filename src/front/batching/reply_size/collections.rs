@@ -3,7 +3,7 @@
 use super::{Largest, SMALL_BYTES};
 use quorate_resp::Op;
 
-/// What stands around an element, with its score.
+/// A bound on the framing around an element, including its score.
 const ELEMENT_BYTES: u64 = 2 * SMALL_BYTES;
 /// A range of scores or names without `LIMIT` counts as this many elements. Most are short, and must not wait for each other.
 const UNCOUNTED: u64 = 1000;
@@ -19,7 +19,7 @@ impl Largest {
     pub(super) fn collection<'a>(&self, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) -> u64 {
         use Op::*;
         let number = |index: usize| args.clone().nth(index).and_then(parse_i64);
-        // The number that follows a keyword after `skipped` others.
+        // Parses the argument that comes `skipped + 1` positions after the keyword `name`.
         let option = |name: &str, skipped: usize| {
             let mut rest = args.clone().skip_while(|arg| !arg.eq_ignore_ascii_case(name.as_bytes()));
             rest.nth(1 + skipped).and_then(parse_i64).and_then(|count| u64::try_from(count).ok())

@@ -1,8 +1,10 @@
-//! How long the replies to commands can be: asked before a command is handed on, so that what it makes has room.
+//! Computes an upper bound of a command's reply before the command is submitted, so that memory can be
+//! reserved for it.
 //!
-//! The store publishes how large what it holds is (`Extent`), and where something is large also by the hash of its key, so that one large
-//! value does not make the replies of others look large. A value that another node's client makes larger meanwhile is not
-//! in that number yet: the store has a last bound of its own (`config::limits::BATCH_REPLIES_MAX`).
+//! The store publishes the sizes of its largest items (`Extent`). Where an item is large, it also publishes
+//! them by the hash of the key, so that one large value does not inflate the bounds of other keys. The
+//! published sizes miss a value that another node's client has just enlarged, so the store has a final limit
+//! of its own (`config::limits::BATCH_REPLIES_MAX`).
 
 mod collections;
 mod work;
@@ -15,22 +17,22 @@ use quorate_resp::batch::{FLOAT_BYTES_MAX, creates, growth_max, may_pass_limit, 
 use quorate_resp::blob::CHUNK_BYTES;
 use quorate_resp::command::Group;
 
-/// What the store publishes of the size of what it holds.
+/// The sizes that the store publishes about its contents.
 #[derive(Clone, Debug, Default)]
 pub struct Extent {
     /// The longest key, in bytes.
     pub longest_key: SharedCounter,
     /// The longest string of any kind, in bytes.
     pub longest_string: SharedCounter,
-    /// The largest record, in logical bytes: more than a reply with all its fields takes.
+    /// The largest record, in logical bytes. This exceeds the size of a reply with all its fields.
     pub largest_record: SharedCounter,
-    /// Logical bytes of everything: more than a reply with all keys takes.
+    /// The logical bytes of the whole store. This exceeds the size of a reply with all keys.
     pub memory: SharedCounter,
     /// The longest string and the largest record by the hash of the key.
     pub bounds: Bounds,
 }
 
-/// The numbers of [`Extent`] in one turn, and what may become of them by the writes that are on their way.
+/// The values of [`Extent`] in the current turn, and how the writes in flight may raise them.
 #[derive(Debug, Default)]
 pub(crate) struct Largest {
     key: u64,
@@ -38,32 +40,35 @@ pub(crate) struct Largest {
     record: u64,
     memory: u64,
     bounds: Bounds,
-    /// Logical bytes that writes on their way can add.
+    /// The logical bytes that the writes in flight can add.
     growth: u64,
-    /// The longest arguments of the writes since `epoch`, and of those between the two epochs before.
+    /// The longest arguments of the writes in the current period, and in the previous one.
     sent: [Sent; 2],
-    /// The number of a write batch. Invariant: every write before the last epoch is settled, so the store's numbers know of it.
+    /// The number of the write batch at which the current period began. Invariant: every write before the
+    /// previous period is answered, so the store's published sizes include it.
     epoch: u64,
 }
 
 /// The longest arguments of some writes.
 #[derive(Debug, Default)]
 struct Sent {
-    /// Of those that are short, or whose key is not told apart.
+    /// The longest argument among the writes that are short, or that are not attributed to one key.
     all: u64,
-    /// Of the others, by some bits of their keys' hashes. Empty while there are none.
+    /// The longest arguments of the other writes, indexed by some bits of their keys' hashes. Empty while
+    /// there are none.
     cells: Vec<u32>,
     /// The largest record that was copied or renamed.
     moved: u64,
 }
 
-/// Bits of a key's hash that tell writes apart.
+/// How many bits of a key's hash index `Sent::cells`.
 const SENT_BITS: u32 = 10;
 
-/// What is stored under a key is looked up when there is something longer than this: below, it costs more than it brings.
+/// The bound of an individual key is looked up only if the store has something longer than this. Otherwise
+/// the lookup costs more than it saves.
 const LOOK_UP_ABOVE: u64 = 4096;
 
-/// What stands around one string of a reply, or a number, or a word.
+/// A bound on the framing around one string of a reply, and on a reply that is a number or a short status.
 pub(crate) const SMALL_BYTES: u64 = 32;
 /// `MODEL.INFO` without its `META`: two integers and two fractions for each worker, and the names.
 const MODEL_INFO_BYTES: u64 = 80 * quorate_learn::aggregate::VECTORS_MAX as u64 + 1024;
@@ -80,10 +85,11 @@ pub(crate) fn batch_bytes<'a>(args: impl Iterator<Item = &'a [u8]>) -> usize {
     bytes
 }
 
-/// Whether SETRANGE could make a value so long: else the store refuses it, and while that is on its way it must count for nothing, or one
-/// such command would have everybody's writes refused for want of memory.
+/// Whether `SETRANGE` accepts this offset. A command with a larger one will be refused by the store, and must
+/// not count as growth while it is in flight. Otherwise one such command would get everybody's writes refused
+/// for lack of memory.
 #[cold]
-fn can_be_reached(offset: &[u8]) -> bool {
+fn is_valid_offset(offset: &[u8]) -> bool {
     let offset = std::str::from_utf8(offset).ok().and_then(|text| text.parse::<usize>().ok());
     offset.is_some_and(|offset| offset <= LARGE_VALUE_BYTES_MAX)
 }
@@ -114,7 +120,8 @@ impl Largest {
     pub fn of(extent: &Extent) -> Largest {
         Largest { bounds: extent.bounds.clone(), ..Largest::default() }
     }
-    /// `settled` is the last write batch that is answered, `number` the one that is being gathered.
+    /// Reads the store's published sizes. `settled` is the last write batch that is answered, and `number`
+    /// the one that is being gathered.
     pub fn hear(&mut self, extent: &Extent, settled: u64, number: u64, growth: u64) {
         if self.epoch <= settled {
             self.epoch = number;
@@ -127,10 +134,11 @@ impl Largest {
         self.record = extent.largest_record.get();
         self.memory = extent.memory.get();
     }
-    /// A write is handed on, of so many bytes in all. Here and below, `args` are those after the command's name.
+    /// Records a submitted write of `bytes` in total. Here and below, `args` are those after the command's
+    /// name.
     #[inline]
     pub fn note<'a>(&mut self, bytes: usize, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) {
-        // What is small is covered by what is said of small values, whatever is stored.
+        // A small write is already covered by the bound for small values, whatever is stored.
         let known = self.string.min(SMALL_MAX).max(self.sent[0].all);
         if matches!(op, Op::Copy | Op::Rename | Op::Renamenx) {
             self.note_moved(args);
@@ -177,12 +185,12 @@ impl Largest {
             Op::Rename | Op::Renamenx => rename_growth(args),
             Op::Xgroup => u64::from(creates(args)) * growth_max(bytes, count, None),
             Op::Copy => growth_max(bytes, count, None) + self.stored_record(args.next().unwrap_or_default()),
-            Op::Setrange => growth_max(bytes, count, args.nth(1).filter(|offset| can_be_reached(offset))),
+            Op::Setrange => growth_max(bytes, count, args.nth(1).filter(|offset| is_valid_offset(offset))),
             _ => growth_max(bytes, count, None),
         }
     }
 
-    /// Upper bound of the bytes of the reply to a command, and what stands for its work (`work`).
+    /// An upper bound of the bytes of a command's reply, plus the bytes that stand for its work (see `work`).
     #[inline]
     pub fn reply<'a>(&self, op: Op, args: impl Iterator<Item = &'a [u8]> + Clone) -> u64 {
         use Op::*;
@@ -190,7 +198,7 @@ impl Largest {
         let string = || self.string(key()) + SMALL_BYTES;
         let bytes = match op {
             Get | Getrange | Getdel | Getex | Getset | Hget => string(),
-            // With GET among its options it returns what was there.
+            // With the option `GET`, it returns the old value.
             Set if args.clone().nth(2).is_some() => string(),
             Hmget | Hgetex | Hgetdel => string() * (1 + args.clone().count()) as u64,
             Hexpire | Hpexpire | Hexpireat | Hpexpireat | Hpersist | Httl | Hpttl | Hexpiretime
@@ -251,7 +259,7 @@ impl Largest {
         let stored = self.string.min(self.bounds.of(hash).string.bytes_max());
         stored.max(now.under(hash)).max(before.under(hash))
     }
-    /// The record of a key, after the writes that are on their way.
+    /// An upper bound of the size of a key's record, after the writes in flight.
     fn record(&self, key: &[u8]) -> u64 {
         let [now, before] = &self.sent;
         self.stored_record(key).max(now.moved).max(before.moved) + self.growth
@@ -275,7 +283,7 @@ impl Largest {
     }
 
     fn scan<'a>(&self, args: impl Iterator<Item = &'a [u8]>) -> u64 {
-        // As the store reads them: in pairs, of which the last of a name counts.
+        // Parse the options as the store does: in pairs, and the last of a repeated option wins.
         let mut options = args.skip(1);
         let mut count = None;
         while let (Some(name), Some(value)) = (options.next(), options.next()) {

@@ -1,5 +1,7 @@
-//! Counts the work of a command with a short reply as if it were reply bytes. A batch is closed by those, so a pipeline of costly commands
-//! is spread over log entries that stay below the store's work limit, and other clients get their turns in between.
+//! Counts the work of a command with a short reply as if it were reply bytes.
+//!
+//! A batch is closed when its reply bytes reach a limit. So a pipeline of costly commands is spread over log
+//! entries that stay below the store's work limit, and other clients get their turns in between.
 
 use super::Largest;
 use crate::batching::gather::REPLIES_AIM;
@@ -7,13 +9,14 @@ use quorate_core::limits::{BULK_BYTES_MAX, VALUE_BYTES_MAX};
 use quorate_resp::Op;
 use quorate_resp::named::decimal;
 
-/// A full batch then does about a quarter of the work that an entry may.
+/// With this ratio, a full batch does about a quarter of the work that an entry may.
 const WORK_PER_BYTE: u64 = 8;
-/// A key may be larger than this node knows: it has just been written, or the node is not a member of its group.
+/// A minimum of work for a key that may be larger than this node knows: it has just been written, or the node
+/// is not a member of its group.
 const UNKNOWN_WORK: u64 = 32 << 10;
-/// An `APPEND` to the longest string.
+/// The work of an `APPEND` to the longest possible string.
 const APPEND_WORK: u64 = 16 << 10;
-/// New chunks at both ends of a value, and a reference to all between.
+/// The work of creating chunks at both ends of a value, and a reference to all chunks between them.
 const CHUNKS_WORK: u64 = 128 << 10;
 
 impl Largest {

@@ -1,4 +1,4 @@
-//! The core alone: replies by hand.
+//! Tests the native client's state machine alone, with replies that the tests construct.
 
 use super::*;
 use quorate_core::base::Slot;
@@ -20,7 +20,7 @@ fn membership(epoch: u64, ids: impl IntoIterator<Item = u8>) -> Membership {
     let faulty = Quorum::most(members.len()).f() as u8;
     Membership { epoch, faulty, members, ..Membership::default() }
 }
-/// How an epoch begins, signed by these.
+/// The epoch certificate of `membership`, signed by `signers`.
 fn certificate(membership: Membership, signers: &[u8]) -> EpochCertificate {
     let vote = Vote { slot: Slot(64 * membership.epoch), digest: Digest([1; 32]) };
     let mut certificate = EpochCertificate::unsigned(vote, membership);
@@ -53,7 +53,7 @@ fn write(core: &mut Core, now: Instant, sequence: u64) {
 fn read(core: &mut Core, now: Instant, id: u64) {
     core.demand(now, Demand::Read { id, body: commands(1) });
 }
-/// Whom it asked in which epoch the group is, and in which it is itself.
+/// The members that the client has asked for epoch certificates, and the epoch that it reported.
 fn asked(core: &mut Core) -> (Vec<u8>, u64) {
     let mut epoch = 0;
     let mut to = Vec::new();
@@ -67,7 +67,8 @@ fn asked(core: &mut Core) -> (Vec<u8>, u64) {
     });
     (to, epoch)
 }
-/// What was sent: to whom, lane, sequence, floor, attempt, whether it was signed.
+/// The sent batches, each as recipient, lane (request stream), sequence number, `min_pending`, attempt, and
+/// whether it was signed.
 fn sent(core: &mut Core) -> Vec<(u8, u8, u64, u64, u32, bool)> {
     let one = |outgoing: Outgoing| match outgoing.message {
         wire::Message::Forward(Message::Batch { batch, attempt }) => {
@@ -120,7 +121,7 @@ fn a_signed_batch_goes_to_the_primary_and_is_answered_by_f_plus_one_equal_replie
     assert_eq!(answers(&mut core), [], "answered once");
 }
 
-/// Whose replies each batch waits for that was sent.
+/// The awaited replicas of each batch that was sent.
 fn awaited(core: &mut Core) -> Vec<Vec<u8>> {
     asked(core);
     let one = |outgoing: Outgoing| match outgoing.message {
@@ -133,7 +134,7 @@ fn awaited(core: &mut Core) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn a_lone_write_waits_for_as_many_as_answer_it_and_last_for_who_was_late() {
+fn a_lone_write_awaits_just_enough_replicas_and_late_ones_are_ranked_last() {
     let mut core = core(Auth::Sign, false);
     write(&mut core, Instant::ZERO, 1);
     assert_eq!(awaited(&mut core), [[1, 2]]);
@@ -147,7 +148,7 @@ fn a_lone_write_waits_for_as_many_as_answer_it_and_last_for_who_was_late() {
         write(&mut core, Instant::ZERO, sequence + 1);
         assert_eq!(awaited(&mut core), [next]);
     }
-    // Nor is one on time whose reply is the last that is needed.
+    // A slow reply counts as late even if it is the last one that is needed.
     for from in [3, 4] {
         core.receive(Instant::ZERO.after(DEFERRAL_MAX), NodeId(from), replied(0, WRITES, 3, RIGHT));
     }
@@ -160,21 +161,21 @@ fn a_lone_write_waits_for_as_many_as_answer_it_and_last_for_who_was_late() {
 }
 
 #[test]
-fn what_only_reads_names_nobody_for_its_reply_may_be_long() {
+fn a_batch_of_reads_awaits_no_particular_replica_because_its_reply_may_be_long() {
     let (mut core, now) = (core(Auth::Sign, false), Instant::ZERO);
     core.demand(now, Demand::Write { sequence: 1, body: Body::new(commands(1)), growth: 0, left: now });
     assert_eq!(awaited(&mut core), [[0; 0]]);
 }
 
 #[test]
-fn with_fast_reads_nobody_may_take_its_time() {
+fn with_fast_reads_no_replica_may_defer_its_reply() {
     let mut core = core(Auth::Sign, true);
     write(&mut core, Instant::ZERO, 1);
     assert_eq!(awaited(&mut core), [[0; 0]]);
 }
 
 #[test]
-fn strangers_and_earlier_lives_are_not_heard() {
+fn replies_from_non_members_or_for_earlier_incarnations_are_ignored() {
     let mut core = core(Auth::Sign, false);
     write(&mut core, Instant::ZERO, 1);
     for from in [5, 64] {
@@ -197,7 +198,7 @@ fn strangers_and_earlier_lives_are_not_heard() {
 }
 
 #[test]
-fn silence_makes_it_go_again_to_all_signed_and_in_the_end_the_outcome_is_unknown() {
+fn an_unanswered_batch_is_resent_signed_to_all_and_finally_has_an_unknown_outcome() {
     let mut core = core(Auth::Mac, false);
     write(&mut core, Instant::ZERO, 1);
     write(&mut core, Instant::ZERO, 2);
@@ -218,7 +219,7 @@ fn silence_makes_it_go_again_to_all_signed_and_in_the_end_the_outcome_is_unknown
 }
 
 #[test]
-fn an_unsigned_batch_carries_a_tag_for_each_replica_of_the_epoch() {
+fn an_unsigned_batch_carries_a_mac_for_each_replica_of_the_epoch() {
     let mut core = core(Auth::Mac, false);
     core.chartered(Instant::ZERO, &certificate(membership(1, 2..=5), &[1, 2, 3]));
     write(&mut core, Instant::ZERO, 1);
@@ -235,7 +236,7 @@ fn an_unsigned_batch_carries_a_tag_for_each_replica_of_the_epoch() {
 }
 
 #[test]
-fn what_stands_behind_a_lost_batch_goes_again_with_it_however_late_it_was_made() {
+fn all_batches_after_a_lost_one_are_resent_with_it() {
     let mut core = core(Auth::Sign, false);
     write(&mut core, Instant::ZERO, 1);
     write(&mut core, Instant::ZERO.after(RETRY / 2), 2);
@@ -276,7 +277,7 @@ fn a_replica_that_asks_for_signatures_gets_them_at_once_and_from_then_on() {
 }
 
 #[test]
-fn those_behind_one_that_is_given_up_go_again_with_a_higher_floor() {
+fn batches_after_an_abandoned_one_are_resent_with_a_higher_min_pending() {
     let mut core = core(Auth::Sign, false);
     write(&mut core, Instant::ZERO, 1);
     let later = Instant::ZERO.after(WITHIN / 2);
@@ -300,7 +301,7 @@ fn an_arriving_reply_extends_the_wait_up_to_a_limit() {
 }
 
 #[test]
-fn a_long_reply_comes_from_one_and_counts_when_others_say_its_digest() {
+fn a_long_reply_comes_from_one_replica_and_counts_when_others_confirm_its_digest() {
     let mut core = core(Auth::Sign, false);
     write(&mut core, Instant::ZERO, 1);
     let digest = Digest::of(RIGHT);
@@ -355,7 +356,7 @@ fn a_fast_read_asks_all_and_needs_a_strong_quorum_and_so_do_writes_then() {
 }
 
 #[test]
-fn a_fast_read_that_cannot_agree_or_hears_too_little_is_ordered() {
+fn a_fast_read_with_conflicting_or_too_few_replies_is_ordered() {
     let mut core = core(Auth::Sign, true);
     read(&mut core, Instant::ZERO, 1);
     read(&mut core, Instant::ZERO, 2);
@@ -396,7 +397,7 @@ fn a_window_of_batches_is_the_most_that_is_under_way() {
 }
 
 #[test]
-fn with_the_epoch_changes_whom_it_asks_and_believes_and_how_many_and_what_is_open_is_asked_anew() {
+fn a_new_epoch_changes_the_members_and_the_quorum_and_pending_batches_are_resent() {
     let mut core = core(Auth::Sign, false);
     write(&mut core, Instant::ZERO, 1);
     reply(&mut core, 4, WRITES, 1, RIGHT);
@@ -424,7 +425,7 @@ fn with_the_epoch_changes_whom_it_asks_and_believes_and_how_many_and_what_is_ope
 }
 
 #[test]
-fn a_word_of_another_epoch_counts_nothing_but_makes_it_ask() {
+fn a_reply_of_another_epoch_does_not_count_but_triggers_a_certificate_request() {
     let mut core = core(Auth::Sign, true);
     read(&mut core, Instant::ZERO, 1);
     sent(&mut core);
@@ -441,7 +442,7 @@ fn a_word_of_another_epoch_counts_nothing_but_makes_it_ask() {
     assert_eq!((answers(&mut core).len(), core.counters().of_other_epochs), (1, 4));
 }
 
-/// A group that takes half a second from some moment on.
+/// The group's latency rises to half a second at some point.
 #[test]
 fn a_group_that_has_become_slow_is_soon_asked_once() {
     let slow = 5 * RETRY;
@@ -470,7 +471,7 @@ fn a_group_that_has_become_slow_is_soon_asked_once() {
 }
 
 #[test]
-fn where_every_write_takes_long_all_take_turns_but_one_that_did_not_reply() {
+fn if_every_write_is_slow_all_replicas_are_awaited_in_turn_except_a_silent_one() {
     let (mut core, mut named) = (core(Auth::Sign, false), Vec::new());
     for sequence in 1..=8 {
         write(&mut core, Instant::ZERO, sequence);

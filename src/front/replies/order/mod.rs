@@ -1,7 +1,10 @@
-//! Puts answers into the order of each connection. Names sockets only to hand them through; sends nothing.
+//! Puts the answers to batches into the order of each connection's commands. It does no I/O, and only passes
+//! sockets through.
 //!
-//! Every command belongs to a range, every range to a batch, and each costs the same whatever number of commands it has. A batch is
-//! kept until all its ranges have been served and no longer; what comes for a batch that is gone, or answered, is dropped.
+//! Each connection has a queue of *plans*, which say where its next replies come from. A *range* is a plan
+//! for consecutive commands of one connection in a batch, and it costs the same however many commands it has.
+//! A range is *served* when its replies are moved to the connection's outbox. A batch is kept until all its
+//! ranges are served. An answer for a batch that is gone or already answered is dropped.
 
 use super::merge::Merge;
 use super::outbox::Outbox;
@@ -30,7 +33,8 @@ struct Batch {
     conn_ids: Vec<u32>,
 }
 
-/// The batches of one road. They are answered and served in any order, so a stalled group keeps only its own batches here.
+/// The batches of one kind, writes or reads. They are answered and served in any order, so a stalled group
+/// keeps only its own batches here.
 #[derive(Debug, Default)]
 pub(crate) struct PendingBatches {
     batches: SortedMap<u64, Batch>,
@@ -45,7 +49,7 @@ impl PendingBatches {
     pub fn settled(&self) -> u64 {
         self.settled
     }
-    /// A range of the batch is wanted. Plans come before answers, so the batch is unanswered.
+    /// Registers a range of the batch. Plans come before answers, so the batch is unanswered.
     fn expect(&mut self, conn_id: u32, number: u64) {
         let batch = self.batches.entry(number).or_default();
         assert!(
@@ -58,7 +62,8 @@ impl PendingBatches {
             batch.conn_ids.push(conn_id);
         }
     }
-    /// Takes an answer to a batch. Returns the connections that wait for it, and whether it is the first.
+    /// Records an answer to a batch. Returns the connections that wait for it, and whether this is the
+    /// batch's first answer.
     fn answer(&mut self, number: u64, outcome: Outcome) -> (Vec<u32>, bool) {
         let Some(batch) = self.batches.get_mut(&number) else { return (Vec::new(), false) };
         match (&mut batch.outcome, outcome) {
@@ -78,7 +83,8 @@ impl PendingBatches {
         self.settled = unanswered.map_or(self.planned, |(number, _)| number - 1);
         (conn_ids, true)
     }
-    /// If a range is answered, passes its outcome and its place in that to `write`.
+    /// If the range is answered, calls `write` with its outcome and its position in that outcome, and returns
+    /// true.
     #[inline]
     fn serve(&mut self, range: &Range, write: impl FnOnce(&Outcome, &Range)) -> bool {
         let Some(batch) = self.batches.get_mut(&range.batch) else {
@@ -99,7 +105,8 @@ impl PendingBatches {
 const UNDIVIDED: &str = "`Outcome::at` has chosen the part";
 
 impl Outcome {
-    /// The outcome that has the reply at this position, if it has come, and the position there.
+    /// The partial outcome that has the reply at this position, if it has arrived, and the position within
+    /// it.
     #[inline]
     fn at(&self, position: u32) -> Option<(&Outcome, u32)> {
         let Outcome::Parts(parts) = self else { return Some((self, position)) };
@@ -110,8 +117,9 @@ impl Outcome {
     fn is_uncertain(&self) -> bool {
         matches!(self, Outcome::Failed(Failure::Indeterminate | Failure::Unverified))
     }
-    /// The outcome of a probe, unless it is for the client. An attempt is repeated after nil, a failure, or the refusal of its name,
-    /// and sometimes after a wrong type.
+    /// Returns the outcome of a blocked command's probe, or `None` if it is to be sent to the client. An
+    /// attempt is repeated after nil, a failure, or the refusal of its `ONCE` name, and sometimes after a
+    /// wrong type.
     #[cold]
     fn of_probe(&self, range: &Range, is_attempt: bool) -> Option<Dropped> {
         const REPEATED: [&[u8]; 6] =
@@ -177,7 +185,7 @@ impl Outcome {
                     }
                 }
                 if is_full {
-                    push_with_cure(outbox, flow, replies, start, ends);
+                    push_with_oom_advice(outbox, flow, replies, start, ends);
                 } else if may_have_large {
                     stream::push_replies(outbox, flow, replies, start..ends[count - 1] as usize);
                 } else {
@@ -222,9 +230,10 @@ impl Outcome {
     }
 }
 
-/// A store's `-OOM` is part of its replicated replies, so the cure is added here.
+/// Adds replies to the outbox, and appends advice to each `-OOM`. The store cannot add it, because its
+/// replies are replicated.
 #[cold]
-fn push_with_cure(outbox: &mut Outbox, flow: &Flow, replies: &Bytes, mut start: usize, ends: &[u32]) {
+fn push_with_oom_advice(outbox: &mut Outbox, flow: &Flow, replies: &Bytes, mut start: usize, ends: &[u32]) {
     for end in ends.iter().map(|end| *end as usize) {
         let whole = start..end;
         start = end;
@@ -241,7 +250,7 @@ fn push_with_cure(outbox: &mut Outbox, flow: &Flow, replies: &Bytes, mut start: 
 const CUT_OFF: &str = "-CLUSTERDOWN no leader was available in time; this attempt was not executed; \
                        this node is cut off from a quorum, so try another node\r\n";
 
-/// What a client reads when its command has no reply.
+/// The error reply for a command whose batch has failed.
 pub(crate) fn failure_text(why: Failure) -> &'static str {
     match why {
         Failure::NoLeader => {
@@ -280,35 +289,38 @@ pub(crate) fn failure_text(why: Failure) -> &'static str {
     }
 }
 
-/// One connection's replies.
+/// The reply state of one connection.
 #[derive(Debug)]
 pub(crate) struct Line {
     pub fd: Fd,
     flow: Arc<Flow>,
-    /// Tells completions of this connection from those of an earlier one of the same seat.
+    /// Distinguishes this connection's I/O completions from those of an earlier connection with the same
+    /// index.
     pub generation: u32,
-    /// What is still to be answered, in order.
+    /// The plans that are not yet served, in order.
     waiting: VecDeque<Plan>,
     /// Set while the ranges at the front of `waiting` are the parts of one command.
     merge: Option<Box<Merge>>,
-    /// The range at the front of `waiting` is a probe, and whether that is an attempt.
+    /// Set if the range at the front of `waiting` is a probe for a blocked command. It is true if the probe
+    /// is an attempt, that is, the command itself.
     probe: Option<bool>,
-    /// For the first command of that range.
+    /// The subscriber counts for the first command of the range at the front of `waiting`.
     receivers: Option<Box<Receivers>>,
-    /// The fetches and holds in flight. They are served as their answers come.
+    /// The internal commands in flight, such as the fetches of large values. They are served as their answers
+    /// come.
     internal: Vec<InternalPlan>,
     pub outbox: Outbox,
     answered: u64,
-    /// Handed to the kernel and not yet sent.
+    /// The bytes that were handed to the kernel and are not yet sent.
     under_way: u64,
     sent: u64,
     /// A send is outstanding.
     pub sending: bool,
-    /// Nothing more is sent: what is answered is counted and dropped.
+    /// Nothing more is sent. Further replies are counted and dropped.
     broken: bool,
-    /// Everything before the end is answered.
+    /// The connection is to be closed, and all its commands are answered.
     ending: bool,
-    /// Stands in `Order::ready`.
+    /// Whether the connection is in `Order::ready`.
     listed: bool,
 }
 
@@ -318,12 +330,13 @@ impl Line {
         let is_sent = !self.sending && self.outbox.is_empty() && !self.outbox.has_gaps();
         self.ending && self.internal.is_empty() && (self.broken || is_sent)
     }
-    /// So many bytes were handed to the kernel.
+    /// Records that a send of `bytes` was handed to the kernel.
     pub fn handed(&mut self, bytes: u64) {
         self.sending = true;
         self.under_way = bytes;
     }
-    /// They have been sent, or given up before. Returns how many of them counted as unsent.
+    /// Records that the send has completed. Returns how many of its bytes still counted as unsent, which is 0
+    /// if the connection broke meanwhile.
     pub fn sent(&mut self, bytes: u64) -> u64 {
         assert!(self.sending, "one send at a time");
         self.sending = false;
@@ -332,11 +345,11 @@ impl Line {
         self.publish();
         counted
     }
-    /// The send has failed.
+    /// Records that the send has failed.
     pub fn failed(&mut self) {
         self.sending = false;
     }
-    /// The client is not there any more. Returns whether that is new.
+    /// Marks the connection as broken, and drops its unsent replies. Returns false if it was broken already.
     pub fn break_off(&mut self) -> bool {
         self.outbox.clear();
         self.under_way = 0;
@@ -345,11 +358,11 @@ impl Line {
         self.publish();
         first
     }
-    /// The socket is closed.
+    /// Reports that the socket is closed.
     pub fn gone(&self) {
         self.flow.set_gone();
     }
-    /// Removes the first plan, and follows it if it only changes the state of the line.
+    /// Removes the first plan, and applies it if it only changes the connection's state.
     #[inline]
     fn pop_plan(&mut self) {
         match self.waiting.pop_front() {
@@ -363,7 +376,8 @@ impl Line {
             _ => {}
         }
     }
-    /// Takes the outcome of the range at the front. Returns how many of its commands the client has not sent itself.
+    /// Handles the outcome of the range at the front. Returns how many of its commands were generated by the
+    /// front end instead of the client.
     #[inline(always)]
     fn deliver(
         &mut self,
@@ -416,28 +430,29 @@ pub(crate) struct Order {
     pub writes: PendingBatches,
     pub reads: PendingBatches,
     lines: Vec<Option<Line>>,
-    /// Seats of which something may be answered, sent or closed. Each at most once.
+    /// The connections that may have something to serve, send or close. Each is listed at most once.
     ready: Vec<u32>,
     last_generation: u32,
-    /// How many have broken.
+    /// How many connections have broken.
     pub broken: u64,
-    /// Unsent bytes of all lines.
+    /// The unsent bytes of all connections.
     pub unsent: u64,
     /// Commands answered.
     pub answered: u64,
-    /// Bytes that the merges of all lines hold.
+    /// The bytes that the merges of all connections hold.
     merging: usize,
     /// Batches that were answered out of order since the last `publish`.
     early: Vec<(Kind, u64)>,
-    /// Seats whose outbox has got its first gap since then.
+    /// The connections whose outbox has got its first gap for a large value since the last `publish`.
     streaming: Vec<u32>,
     peeked: Vec<(Purpose, Bytes)>,
-    /// How many fetches have been answered since then.
+    /// How many fetches have been answered since the last `publish`.
     fetched: usize,
     is_cut_off: bool,
-    /// The seats that have a `Boundary::Delay`, of which a connection has at most one. Its end is set once its batch is answered.
+    /// The connections that have a `Boundary::Delay`, of which a connection has at most one. Its end time is
+    /// set once its batch is answered.
     delayed: Vec<(u32, Option<Instant>)>,
-    /// The seats that have stopped at a `Boundary::Until`.
+    /// The connections that have stopped at a `Boundary::Until`.
     held: SortedMap<u32, (SharedCounter, u64)>,
 }
 
@@ -465,7 +480,8 @@ impl Order {
         }
     }
 
-    /// Tells `take` how far things are. Returns how much has changed: `take`, which works before `reply`, must look again.
+    /// Publishes the progress to `Take`. Returns how much has changed, because `Take` runs before `Reply` and
+    /// then needs another turn.
     pub fn publish(&mut self, settled: &Settled) -> usize {
         let Settled { writes, reads, unsent, broken, cut_off, early, streaming, peeked, statistics: _ } =
             settled;
@@ -487,7 +503,7 @@ impl Order {
         changed
     }
 
-    /// Takes the next plan of a seat.
+    /// Queues the next plan of a connection.
     pub fn plan(&mut self, conn_id: u32, plan: Plan) {
         match &plan {
             Plan::Open { fd, flow } => return self.open(conn_id, *fd, flow.clone()),
@@ -508,7 +524,7 @@ impl Order {
         }
         let line = self.lines[conn_id as usize].as_mut().expect("plans are of open connections");
         line.waiting.push_back(plan);
-        // What waits for a batch is listed when the answer comes.
+        // A connection that already waits for a batch is marked as ready when the answer comes.
         if line.waiting.len() == 1 {
             self.list(conn_id);
         }
@@ -541,11 +557,11 @@ impl Order {
         });
     }
 
-    /// Takes what became of a write batch.
+    /// Records the outcome of a write batch.
     pub fn answer_write(&mut self, number: u64, outcome: Outcome) {
         self.answer(Kind::Write, number, outcome);
     }
-    /// Takes what became of a read batch.
+    /// Records the outcome of a read batch.
     pub fn answer_read(&mut self, number: u64, outcome: Outcome) {
         self.answer(Kind::Read, number, outcome);
     }
@@ -583,7 +599,7 @@ impl Order {
         }
         ended
     }
-    /// Lists the seats whose `Boundary::Until` is reached. Returns how many.
+    /// Marks the connections whose `Boundary::Until` is reached as ready. Returns their number.
     #[inline]
     pub fn release_held(&mut self) -> usize {
         if self.held.is_empty() {
@@ -602,7 +618,7 @@ impl Order {
         self.delayed.iter().filter_map(|(_, until)| *until).min()
     }
 
-    /// Something may be done for a seat.
+    /// Marks a connection as ready, because it may have work.
     pub fn list(&mut self, conn_id: u32) {
         if let Some(line) = self.lines[conn_id as usize].as_mut()
             && !line.listed
@@ -611,7 +627,7 @@ impl Order {
             self.ready.push(conn_id);
         }
     }
-    /// The next seat for which something may be done, served: its outbox is to be sent, or it is over.
+    /// Serves the next ready connection, and returns it. The caller then sends its outbox, or closes it.
     pub fn next_ready(&mut self) -> Option<u32> {
         let conn_id = self.ready.pop()?;
         let had_gaps = self.line(conn_id).is_some_and(|line| line.outbox.has_gaps());
@@ -633,7 +649,7 @@ impl Order {
     pub fn line_of(&mut self, conn_id: u32, generation: u32) -> Option<&mut Line> {
         self.line(conn_id).filter(|line| line.generation == generation)
     }
-    /// So many bytes are sent that were unsent.
+    /// Subtracts bytes that have been sent from the unsent total.
     pub fn sent(&mut self, bytes: u64) {
         self.unsent -= bytes;
     }
@@ -645,7 +661,7 @@ impl Order {
             line.gone();
         }
     }
-    /// Nothing more can be sent to a client, or it is not worth it.
+    /// Stops sending to a connection, because a send has failed or the client does not read.
     pub fn break_off(&mut self, conn_id: u32) {
         if let Some(line) = self.lines[conn_id as usize].as_mut() {
             self.unsent -= line.unsent();
@@ -654,7 +670,7 @@ impl Order {
         }
     }
 
-    /// Takes the answers to a line's fetches and holds.
+    /// Handles the answers to a connection's internal commands.
     #[cold]
     fn serve_internal(&mut self, conn_id: u32) {
         let Some(line) = self.lines[conn_id as usize].as_mut() else { return };
@@ -674,13 +690,13 @@ impl Order {
         });
         self.unsent = self.unsent + line.outbox.bytes - before;
         line.publish();
-        // A part of the value has left, so no error can take its place.
+        // A part of the value was already sent, so no error can take its place.
         if !is_whole {
             self.break_off(conn_id);
         }
     }
 
-    /// Moves what is answered from a line's queue to its outbox, up to the first that is not.
+    /// Moves the replies of a connection's answered plans to its outbox, up to the first unanswered plan.
     fn serve(&mut self, conn_id: u32) {
         let Some(line) = self.lines[conn_id as usize].as_mut() else { return };
         line.listed = false;
@@ -747,7 +763,7 @@ impl Order {
         }
         self.unsent += line.outbox.bytes - bytes_before;
         self.answered += line.answered - answered_before - parts;
-        // In this order: what counts as answered must not be missing from what is unsent.
+        // Publish the unsent bytes first, so that a reply that counts as answered is never missing from them.
         line.publish();
         line.flow.set_answered(line.answered);
     }

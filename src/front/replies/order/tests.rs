@@ -1,4 +1,4 @@
-//! Directed lives of connections, and one drawn at random against a simple model.
+//! Tests the ordering of replies with fixed scenarios, and with random ones against a simple model.
 
 use super::*;
 use crate::replies::outbox::{COPIED_BYTES_MAX, SEND_BYTES_MAX};
@@ -98,7 +98,7 @@ fn silent_ranges_are_counted_and_not_sent() {
 }
 
 #[test]
-fn each_failure_is_told_once_a_command_and_late_answers_are_dropped() {
+fn each_command_of_a_failed_batch_gets_one_error_and_late_answers_are_dropped() {
     let failures = [
         (Failure::NoLeader, "-CLUSTERDOWN "),
         (Failure::Overloaded, "-OVERLOADED "),
@@ -161,7 +161,7 @@ fn a_broken_connection_is_still_counted_and_keeps_nothing() {
 }
 
 #[test]
-fn a_send_is_no_longer_than_a_slow_reader_can_be_measured_by() {
+fn a_send_is_short_enough_to_show_the_progress_of_a_slow_reader() {
     let (mut order, flows) = order(1);
     let long = Bytes::from(vec![b'x'; 2 * SEND_BYTES_MAX + 5]);
     order.plan(FIRST, Plan::Local { bytes: long, count: 1 });
@@ -173,7 +173,7 @@ fn a_send_is_no_longer_than_a_slow_reader_can_be_measured_by() {
 }
 
 #[test]
-fn long_replies_are_sent_from_where_they_are_and_short_ones_together() {
+fn long_replies_are_sent_without_a_copy_and_short_ones_are_joined() {
     let (mut order, _) = order(1);
     let long = Bytes::from(vec![b'x'; COPIED_BYTES_MAX]);
     order.plan(FIRST, local("a"));
@@ -186,7 +186,8 @@ fn long_replies_are_sent_from_where_they_are_and_short_ones_together() {
     assert_eq!(parts[1].as_ptr(), long.as_ptr());
 }
 
-/// Batches of both roads with ranges of random connections, answered in random order: each connection reads what it planned.
+/// Plans write and read batches with ranges of random connections, and answers them in random order. Each
+/// connection must read its replies in the planned order.
 #[test]
 fn any_order_of_answers_gives_the_order_of_plans() {
     for seed in 0..50 {

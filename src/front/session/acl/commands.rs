@@ -22,13 +22,14 @@ use quorate_runtime::config::units;
 use quorate_runtime::io::{Entropy, SystemEntropy};
 
 const NAME_BYTES_MAX: usize = 128;
-/// More than the store accepts for a user, and less than what would be staged.
+/// The maximum size of a change. It is more than the store accepts for a user, and less than what would be
+/// sent in chunks.
 const CHANGE_BYTES_MAX: usize = 64 << 10;
 const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 const NO_FILE: &str =
     "ERR there is no ACL file: users are replicated, and every change is durable once it is acknowledged";
 
-/// The subcommands with their least and greatest numbers of arguments, `ACL` and their own name included.
+/// The subcommands with their minimum and maximum numbers of arguments, including `ACL` and their own name.
 const ARITIES: [(&str, usize, usize); 12] = [
     ("cat", 2, 3),
     ("deluser", 3, usize::MAX),
@@ -44,7 +45,8 @@ const ARITIES: [(&str, usize, usize); 12] = [
     ("whoami", 2, 2),
 ];
 
-/// The subcommand in lower case, or nothing if it is unknown. Fails if it has the wrong number of arguments.
+/// The subcommand in lower case, or an empty string if it is unknown. Fails if it has the wrong number of
+/// arguments.
 fn subcommand(args: Args) -> Result<&'static str, String> {
     match ARITIES.iter().find(|(name, ..)| args.is(1, name)) {
         Some((name, min, max)) if (*min..=*max).contains(&args.len()) => Ok(name),
@@ -140,7 +142,7 @@ impl Session {
         if is_delayed && let Some(&Plan::Write(range)) = context.plans.last() {
             context.plans.insert(context.plans.len() - 1, Plan::Span(SpanPlan(Boundary::Delay(range.batch))));
         }
-        // The next command goes by the new table.
+        // The next command waits for this one, so that it is checked against the new table.
         (self.login.resume_at, self.login.is_guarded) = (self.output.planned, true);
         Ok(())
     }
@@ -319,7 +321,7 @@ fn commands_in(category: u32) -> Vec<Vec<u8>> {
     names
 }
 
-/// The fields beyond Redis's appear only where they are set.
+/// Writes the reply of `ACL GETUSER`. The fields that Redis lacks appear only if they are set.
 fn write_user(user: &User, configured: Option<PasswordHash>, out: &mut Writer) {
     let write_selector = |selector: &Selector, out: &mut Writer| {
         let (commands, keys) = (selector.command_rules(), selector.key_rules());

@@ -20,7 +20,8 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_STEP: Duration = Duration::from_millis(1);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// The command that counts, and the position of its first argument. For `ONCE` and `IFVERSION` that is the command within.
+/// The command whose permissions are checked, and the position of its first argument. For `ONCE` and
+/// `IFVERSION` that is the wrapped command.
 pub(crate) fn named<'c, 'a>(
     command: &'c Command,
     mut args: impl Iterator<Item = &'a [u8]>,
@@ -30,7 +31,7 @@ pub(crate) fn named<'c, 'a>(
     }
     let inner = (command.kind == Kind::Data(Op::Once)).then(|| table::find(args.nth(2)?)).flatten();
     match inner {
-        // It returns the reply of an earlier `EXEC`.
+        // `ONCE ... DISCARD` returns the reply of an earlier `EXEC`, so it needs that permission.
         Some(inner) if inner.kind == Kind::Local(Local::Discard) => {
             (table::find(b"exec").unwrap_or(inner), 4)
         }
@@ -117,7 +118,8 @@ impl Session {
                 }
                 outcome => outcome?,
             }
-            // A client that pipelines would otherwise run the commands of its transaction one by one, or leave it open.
+            // These commands are never refused by a quota. A client that pipelines would otherwise run the
+            // commands of its transaction one by one, or leave it open.
             let is_free = command.kind == Kind::Local(Local::Multi) || ends_transaction(command);
             if !is_free && let Err(refusal) = self.charge(context, command, args, first) {
                 context.counters.refused_quota += u64::from(matches!(refusal, Refusal::Error(_)));
@@ -213,7 +215,7 @@ impl Session {
         }
     }
 
-    /// The connection is closing, so others may take its places in the quotas.
+    /// Releases the connection's slots in the connection quotas, because it is closing.
     pub(crate) fn release_quotas(&mut self) {
         self.login.leases.clear();
     }

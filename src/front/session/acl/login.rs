@@ -1,4 +1,6 @@
-//! [`Login`]: the user of a connection. It follows the changes of the table.
+//! [`Login`]: the user of a connection. It follows the changes of the node's table of users.
+//!
+//! The table is *confirmed* once a linearizable read has shown that it is current (`sync`).
 
 use crate::options::Passwordless;
 use crate::session::local::client;
@@ -40,28 +42,29 @@ pub(crate) struct Login {
     pub is_console: bool,
     /// The first command of the input has been charged to the quotas.
     pub is_charged: bool,
-    /// The user whose rules travel with that command.
+    /// The user whose rules are sent to the store with that command.
     pub scope: Option<Arc<Account>>,
     /// Invariant: set exactly while `is_authenticated`.
     pub(crate) account: Option<Arc<Account>>,
     credential: Credential,
-    /// The `Access::epoch` that all this follows; 0 for none.
+    /// The `Access::epoch` of the table that was last applied to this login; 0 for none.
     epoch: u64,
     /// The time of the login. A change that was made earlier and arrives later still applies to it.
     pub(crate) at: Stamp,
-    /// The login went by a table that was not confirmed, so it is checked again with each newer one.
+    /// The login was checked against a table that was not confirmed, so it is checked again with each newer
+    /// one.
     is_provisional: bool,
-    /// The same, for a login without `AUTH` that has yet to wait for the newest table.
+    /// Like `is_provisional`, for a login without `AUTH` that has yet to wait for the newest table.
     is_pending: bool,
     /// The name in the client's certificate.
     pub(crate) certificate: Option<Box<[u8]>>,
     /// The user's usage, if it has a quota.
     pub(crate) meter: Option<Arc<Meter>>,
-    /// Its places in the quotas of connections.
+    /// The connection's slots in the connection quotas.
     pub(crate) leases: Vec<Lease>,
     /// `Flow::sent` when replies were last charged.
     pub(crate) sent: u64,
-    /// No command is taken before this many are answered, nor before this time.
+    /// No command is processed before this many are answered, nor before `paused_until`.
     pub(crate) resume_at: u64,
     pub(crate) paused_until: Option<Instant>,
     /// Since when the first command of the input is held back (`setup`).
@@ -79,7 +82,8 @@ impl Login {
 }
 
 impl Session {
-    /// Takes the name in a verified client certificate. If it is that of a user that is on, the connection is that user without `AUTH`.
+    /// Sets the name from a verified client certificate. If an enabled user has that name, the connection is
+    /// logged in as that user without `AUTH`.
     pub(crate) fn set_certificate_user(&mut self, name: &[u8]) {
         self.login.certificate = Some(name.into());
         (self.login.epoch, self.login.is_pending) = (0, true);
@@ -153,7 +157,7 @@ impl Session {
             || !access.is_confirmed
             || !access.groups.is_empty()
             || access.source == UserSource::Remote
-            // A command that spans groups may still need it. Only the guard clears it.
+            // A command that spans groups may still need `scope`, and only the guard clears it.
             || self.login.scope.is_some();
     }
 
@@ -171,7 +175,7 @@ impl Session {
             return self.set_account(context, None);
         }
         self.login.is_provisional &= !context.access.is_confirmed;
-        // The queued commands were checked by other rules.
+        // The queued commands were checked against the old rules.
         let has_changed = (&old.user.selectors, old.user.worker) != (&new.user.selectors, new.user.worker);
         if has_changed && new.is_restricted {
             self.fail_transaction(context);
@@ -261,7 +265,7 @@ impl Session {
         }
     }
 
-    /// Whether the user has no password, and so is closed to this connection.
+    /// Whether this connection may not log in as the user, because the user has no password.
     fn is_confined(&self, user: &User, context: &SessionContext) -> bool {
         user.is_enabled && user.is_open(context.secret) && !self.may_skip_password(context, &user.name)
     }
@@ -297,7 +301,7 @@ impl Session {
         if context.take_leased_users() {
             return Ok(());
         }
-        // A cluster that has no users pays no read for its one password.
+        // A cluster with only the default user and its password needs no read of group 1.
         let (access, credential) = (&context.access, Credential::Password(hash_password(password)));
         let is_right =
             access.table.find(name).map(|account| self.is_valid(&account.user, credential, context));
@@ -312,7 +316,7 @@ impl Session {
             _ if context.loading && name != DEFAULT.as_bytes() => {}
             Some(true) => return Ok(()),
             Some(false) if !context.may_lack_users() => return Ok(()),
-            // A missing reply tells as much as an error, so it must slow down guessing too.
+            // A missing reply reveals as much as an error, so it must slow down guessing too.
             _ => lock(&context.front_ends.users().0.throttle).fail(key, context.now),
         }
         Err(self.hold_or_close(context))

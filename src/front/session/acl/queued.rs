@@ -1,7 +1,9 @@
-//! The rules of users for queued writes, which run long after they were checked.
+//! Checks the rules of users for queued writes, which a node accepts during a network split and runs long
+//! afterwards.
 //!
-//! A node that has restarted in a partition cannot confirm its table. It queues writes all the same, with a hash of the passwords that it
-//! took the user to have. Such a write runs only if those turn out to be the right ones.
+//! A node that has restarted during a network split cannot confirm that its table of users is current. It
+//! queues writes all the same, with a hash of the passwords that it believed the user to have. Such a write
+//! runs only if those turn out to be the right ones.
 
 use crate::session::{Session, SessionContext};
 use crate::shared::network_split::Write;
@@ -23,7 +25,7 @@ impl Users {
     pub fn is_confirmed(&self) -> bool {
         self.0.is_confirmed.load(Ordering::Acquire)
     }
-    /// Records that one has.
+    /// Records that such a read has succeeded.
     pub fn confirm(&self) {
         self.0.confirm();
     }

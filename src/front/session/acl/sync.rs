@@ -1,11 +1,13 @@
 //! Decides when a shard's table of users is recent enough, and otherwise reads group 1.
 //!
-//! A replica publishes each table before it replies. So once a linearizable read of group 1 is answered, the node has every change that
-//! was acknowledged before the read began. A node that has just started may lack any of them. Until one such read has *confirmed* its
-//! table, it serves only commands that reveal and change nothing. If group 1 has no quorum, commands that need none go by the table in
-//! the node's own replica, provided that it has every change in the node's log.
+//! A replica publishes each table before it replies. So once a linearizable read of group 1 is answered, the
+//! node has every change that was acknowledged before the read began. A node that has just started may lack
+//! any of them. Until one such read has *confirmed* its table, it serves only commands that reveal and change
+//! nothing. If group 1 has no quorum, commands that need none are checked against the table in the node's own
+//! replica, provided that it has every change in the node's log.
 //!
-//! The read is a probe of the connection that waits for it, as in `blocking`.
+//! The read is sent as a *probe*: an internal command of the connection that waits for it, whose reply the
+//! client does not see.
 
 use crate::arguments::Args;
 use crate::replies::order::failure_text;
@@ -25,12 +27,15 @@ use quorate_resp::command::{Command, Kind, Local};
 use quorate_resp::{Op, read};
 use std::time::Duration;
 
-/// How long commands wait for a starting node to load group 1 and to find its leader, and how often they look.
+/// How long commands wait for a starting node to load group 1 and to find its leader. They check again every
+/// `POLL`.
 const GRACE: Duration = Duration::from_secs(1);
 const POLL: Duration = Duration::from_millis(10);
-/// A failed read also answers the connection's commands of this next span, so that a pipeline does not wait once for each.
+/// A failed read also decides the connection's commands for this long, so that a pipeline does not wait once
+/// for each.
 const FAILURE_KEPT_FOR: Duration = Duration::from_millis(50);
-/// One connection of a native client reads the table again at this age. At the maximum, all wait for that.
+/// When a native client's table is this old, one connection reads it again. At `FETCHED_AGE_MAX`, all
+/// connections wait for that.
 const REFETCH_AFTER: Duration = Duration::from_secs(1);
 const FETCHED_AGE_MAX: Duration = Duration::from_secs(3);
 
@@ -51,7 +56,7 @@ fn needs_users(command: &Command, args: Args) -> bool {
 }
 
 fn refusal(why: Failure) -> Refusal {
-    // Only the read had an unknown outcome.
+    // Only the probe had an unknown outcome. The client's command has certainly not run.
     let why =
         if matches!(why, Failure::Indeterminate | Failure::Unverified) { Failure::NoLeader } else { why };
     Refusal::Error(failure_text(why)[1..].trim_end().into())
@@ -64,7 +69,8 @@ impl SessionContext {
             && (self.loading || !self.front_ends.users().is_as_logged(self.view.facts.applied.get()))
     }
 
-    /// Whether a lease makes the table as good as one that a read of group 1 would bring.
+    /// Refreshes the table. Returns whether a lease guarantees that it is as current as a read of group 1
+    /// would make it.
     pub(super) fn take_leased_users(&mut self) -> bool {
         let is_leased = self.front_ends.users().is_leased(self.now);
         self.access.refresh(self.front_ends.users());
@@ -73,7 +79,7 @@ impl SessionContext {
 }
 
 impl Session {
-    /// Fails unless the table may decide about this command, whose arguments begin at `first`.
+    /// Fails unless the table is recent enough to check this command, whose arguments begin at `first`.
     #[inline]
     pub(crate) fn confirm(
         &mut self,
@@ -210,7 +216,7 @@ impl Session {
         Refusal::Wait(Stop::Waiting)
     }
 
-    /// Submits a linearizable read of the front end's own. Its outcome goes to `Flow::dropped`.
+    /// Submits a linearizable read that the front end has generated. Its outcome goes to `Flow::dropped`.
     pub(crate) fn submit_probe<'a>(
         &mut self,
         context: &mut SessionContext,
@@ -218,7 +224,7 @@ impl Session {
         args: impl Iterator<Item = &'a [u8]> + Clone,
         counts: &CommandCounts,
     ) -> Result<(), Refusal> {
-        // A probe must be alone in its range.
+        // A probe must be alone in its reply plan, so wait for the earlier commands.
         if counts.answered < self.in_flight.sequence.last() {
             return Err(Refusal::Wait(Stop::Waiting));
         }
@@ -227,7 +233,7 @@ impl Session {
         }
         let read = Submission { is_part: true, ..context.submission(handle, op, args.clone()) };
         let mode = std::mem::replace(&mut self.settings.read_mode, ReadMode::Linearizable);
-        // The counters are those of the clients' commands.
+        // Restore the counters afterwards, because they count only the clients' commands.
         let (counters, scope) = (context.counters, self.login.scope.take());
         let submitted = self.submit(context, read, args, counts);
         (self.settings.read_mode, context.counters, self.login.scope) = (mode, counters, scope);

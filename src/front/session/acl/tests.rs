@@ -77,7 +77,7 @@ fn without_a_quorum_stale_reads_go_by_the_stored_users_unless_the_log_has_newer_
     }
 }
 
-/// A connection to a node that is loading, and has waited its first moment for that.
+/// A connection to a node that is still loading, after the initial grace period.
 fn loading(options: Options) -> Client {
     let mut client = Client::with(options);
     let doorbell = std::sync::Arc::new(quorate_runtime::io::driver::NoDoorbell);

@@ -1,7 +1,9 @@
-//! A connection's queued writes: `CLIENT WRITEMODE`, `IFVERSION` and `RECEIPT`.
+//! A connection's queued writes: `CLIENT WRITEMODE`, `IFVERSION` and `RECEIPT`. A node can queue writes while
+//! it has no quorum, and run them later.
 //!
-//! In the deferred mode a write takes the usual way, unless its group is cut off, has no leader, or has queued writes that it would
-//! overtake. It then goes to the node's queue, and stays at the head of the connection's input until the queue has answered.
+//! In the deferred mode a write is submitted as usual, unless its group is cut off, has no leader, or has
+//! queued writes that it would overtake. It then goes to the node's queue, and stays at the front of the
+//! connection's input until the queue has answered.
 
 use super::groups::{FIRST, Handle};
 use super::local::staleness::LastRead;
@@ -24,10 +26,11 @@ const NO_QUEUE: &str =
 const NOT_A_NODE: &str = "ERR only a node can queue writes, not `quorate client`; connect to a node";
 const NEEDS_MODE: &str = "ERR IFVERSION can answer with a receipt; send CLIENT WRITEMODE DEFERRED first";
 
-/// What a connection has asked for in case of a partition.
+/// How a connection has asked to be served during a network split.
 #[derive(Debug, Default)]
 pub(crate) struct Fallback {
-    /// Whether it defers writes or allows stale reads. Other connections pay only for this flag.
+    /// Whether the connection defers writes or allows stale reads. Other connections pay only for checking
+    /// this flag.
     pub is_on: bool,
     defers: bool,
     /// The connection's `planned` before a command that must go through the queue, whatever happens meanwhile.
@@ -71,12 +74,13 @@ impl Session {
         self.fallback.defers = defers;
         self.review_fallback();
     }
-    /// Call it after a change of a mode.
+    /// Updates `is_on`. Call it after the read mode or the write mode has changed.
     pub(crate) fn review_fallback(&mut self) {
         self.fallback.is_on = self.fallback.defers || self.settings.read_mode.allows_stale();
     }
 
-    /// Sees each valid and permitted command of a connection that has a fallback. `None` lets the command take the usual way.
+    /// Checks each valid and permitted command of a connection that has a fallback. `None` lets the command
+    /// be submitted as usual.
     #[inline(never)]
     pub(crate) fn take_with_fallback(
         &mut self,
@@ -125,7 +129,8 @@ impl Session {
         Some(Taken::Yes)
     }
 
-    /// Whether this command, whose arguments begin at `first`, goes to the queue. If so, it can no longer take the usual way.
+    /// Whether this command, whose arguments begin at `first`, goes to the queue. If so, it can no longer be
+    /// submitted as usual.
     #[cold]
     pub(crate) fn commits_to_queue(
         &mut self,
@@ -254,7 +259,8 @@ impl Session {
         let (response, hub) = (Response::default(), context.front_ends.hub().clone());
         self.fallback.waiting = Some((self.output.planned, response.clone()));
         queue(request(Responder { response, version: self.settings.version, hub, shard: context.shard }));
-        // A connection that has stopped for this reason runs in every turn, and the responder causes one.
+        // A connection that has stopped with `Stop::Full` runs in every turn, and the responder triggers a
+        // turn.
         Taken::Not(Stop::Full)
     }
 

@@ -8,7 +8,7 @@ use quorate_core::base::{GROUP_ONE, Instant, NodeSet};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-/// A connection in the deferred mode, and what it asks of the queue.
+/// A connection in the deferred mode, and the requests that it sends to the queue.
 fn deferring() -> (Client, Receiver<Request>) {
     let (mut client, (sender, requests)) = (Client::new(), channel());
     assert!(client.ask("CLIENT WRITEMODE DEFERRED").starts_with("-ERR only a node"));

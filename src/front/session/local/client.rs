@@ -1,4 +1,4 @@
-//! CLIENT: who is connected, and what this connection is called and sent.
+//! `CLIENT`: describes the connections, and changes this connection's name and settings.
 
 use super::{other_subcommand, read_mode, staleness};
 use crate::arguments::Args;
@@ -9,15 +9,16 @@ use quorate_resp::acl::categories::subcommand;
 use quorate_resp::reply::Version;
 use std::fmt::Write;
 
-/// Longest name, library name and library version, in bytes: all connections' are kept.
+/// The maximum length of a name, library name or library version, in bytes. These are kept for every
+/// connection.
 const NAME_BYTES_MAX: usize = 256;
 
-/// What is known of the connection itself.
+/// This connection's entry in the directory.
 pub(crate) fn identity<'d>(session: &Session, context: &'d mut SessionContext) -> Option<&'d mut Identity> {
     context.directory.get_mut(session.conn_id as usize)?.as_mut()
 }
 
-/// Names the connection; an empty name takes the name away.
+/// Names the connection. An empty name removes the name.
 pub(crate) fn set_name(session: &Session, context: &mut SessionContext, name: &[u8]) -> Result<(), String> {
     let name = checked("Client names", name)?;
     if let Some(identity) = identity(session, context) {
@@ -36,7 +37,8 @@ pub(crate) fn set_relaxed(session: &mut Session, context: &mut SessionContext, c
     }
 }
 
-/// Names stand in lines that are split at spaces: letters that would break a line are refused, as in Redis.
+/// Validates a name. `CLIENT LIST` separates its fields by spaces, so characters that would break a line are
+/// refused, as in Redis.
 fn checked(what: &str, name: &[u8]) -> Result<Vec<u8>, String> {
     if !name.iter().all(|b| b.is_ascii_graphic()) {
         return Err(format!("ERR {what} cannot contain spaces, newlines or special characters."));
@@ -50,7 +52,7 @@ fn checked(what: &str, name: &[u8]) -> Result<Vec<u8>, String> {
 pub(crate) fn answer(session: &mut Session, context: &mut SessionContext, args: Args) {
     let now = context.now;
     if let Some(identity) = identity(session, context) {
-        // Whoever asks is not idle.
+        // The asking connection is not idle.
         (identity.active, identity.command) = (now, "client");
     }
     if let Some(subcommand) = subcommand("client", args.at(1)).filter(|it| !it.accepts(args.len())) {

@@ -1,7 +1,8 @@
-//! CLUSTER: the nodes as a Redis cluster shows them. Each partition of the default class is a Redis shard, and its leader is the master.
+//! `CLUSTER`: shows the nodes as a Redis cluster. Each partition of the default class is a Redis shard, and
+//! its leader is the master.
 //!
-//! Every node answers every command, so that this serves clients that want a topology and obliges none. Hash slots cannot describe the
-//! other classes, which go by prefix.
+//! Every node answers every command, so this topology is only for clients that want one. Hash slots cannot
+//! describe the other classes, which are selected by key prefix.
 
 use super::{compose, other_subcommand};
 use crate::arguments::Args;
@@ -27,9 +28,9 @@ struct Partition {
 /// The cluster as this node sees it.
 struct Topology<'a> {
     view: &'a View,
-    /// By rising slots. The first is group 1.
+    /// In ascending order of slots. The first is group 1.
     partitions: Vec<Partition>,
-    /// `View::name_of` each member, which takes a hash to compute.
+    /// The cached `View::name_of` of each member, which takes a hash to compute.
     names: SortedMap<NodeId, String>,
 }
 

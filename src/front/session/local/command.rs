@@ -11,7 +11,8 @@ use quorate_resp::glob::Pattern;
 use quorate_resp::reply::Writer;
 use quorate_resp::table::{self, COMMANDS};
 
-/// A few bytes of a name ask for kilobytes of description. This is more than there are commands.
+/// The maximum number of names in one request, because a name of a few bytes yields kilobytes of description.
+/// It exceeds the number of commands.
 const NAMES_MAX: usize = 1024;
 
 /// A command, or one of its subcommands.
@@ -180,7 +181,7 @@ fn words(text: &str, out: &mut Writer) {
     text.split(' ').for_each(|word| out.simple(word));
 }
 
-/// A command's ten elements, of which the tips are left empty.
+/// Writes the ten elements that describe a command. Its tips are left empty.
 fn row(entry: Entry, out: &mut Writer) {
     out.array(10);
     out.bulk(entry.name().as_bytes());

@@ -1,4 +1,5 @@
-//! `CONFIG`. A change goes through the log of group 1 like one of users, so it holds on all nodes and survives restarts.
+//! `CONFIG`. Like a change of users, a change of settings goes through the log of group 1, so it holds on all
+//! nodes and survives restarts.
 
 use super::info::eviction;
 use super::{COSTLY_PATTERN, other_subcommand};

@@ -43,7 +43,7 @@ pub(crate) fn is_ready(session: &mut Session, context: &SessionContext, args: Ar
         .is_some()
 }
 
-/// By shard.
+/// The connections of all shards, by shard.
 fn all(context: &mut SessionContext) -> Vec<Arc<[Connection]>> {
     context.composed += 256 * context.front_ends.open() as usize;
     let of = |(at, shard)| {
@@ -59,7 +59,8 @@ fn all(context: &mut SessionContext) -> Vec<Arc<[Connection]>> {
 #[derive(Default)]
 struct Filter<'a> {
     ids: Option<SortedSet<i64>>,
-    /// Whether they subscribe. No connection is a replica or a master.
+    /// The `TYPE` filter: whether the connections must be subscribers. `Some(None)` is a replica or master,
+    /// which no connection is.
     kind: Option<Option<bool>>,
     /// The values of `FIELDS`.
     fields: [Option<&'a [u8]>; 3],
@@ -155,7 +156,7 @@ pub(super) fn kill(session: &mut Session, context: &mut SessionContext, args: Ar
         {
             count += 1;
             match Some(connection.id) == own {
-                // It still gets this reply.
+                // The connection kills itself, but still gets this reply.
                 true => session.input.is_closing = true,
                 false => _ = lock(&context.front_ends.census().shards[shard]).killed.insert(connection.id),
             }

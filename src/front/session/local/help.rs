@@ -1,4 +1,5 @@
-//! HELP of the commands that have subcommands, in the form of Redis: a line a subcommand with its arguments, and one that says what it does.
+//! The `HELP` texts of the commands that have subcommands. As in Redis, each subcommand has one line with its
+//! arguments, and one that says what it does.
 
 /// A subcommand with its arguments, and what it does.
 type Line = (&'static str, &'static str);

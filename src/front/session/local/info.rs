@@ -1,4 +1,4 @@
-//! INFO and ROLE: facts and figures of this node in the form that clients and tools parse.
+//! `INFO` and `ROLE`: this node's status and statistics, in the form that Redis clients and tools parse.
 
 use super::compose;
 use crate::arguments::Args;
@@ -84,7 +84,7 @@ fn clients(context: &SessionContext) -> String {
     ])
 }
 
-/// Adds up a number over the groups of which this node has a replica.
+/// Adds up a counter over the groups of which this node has a replica.
 fn sum(context: &SessionContext, number: impl Fn(&GroupView) -> u64) -> u64 {
     context
         .groups
@@ -234,7 +234,7 @@ fn replication(context: &SessionContext) -> String {
         ]));
     }
     let epoch_term = EpochTerm::of(view.facts.term.get());
-    // All members share one history, so one name.
+    // All members share one history, so they have the same replication id.
     text.push_str(&lines(&[
         ("master_replid", view.name_of(NodeId(0))),
         ("master_repl_offset", if view.leads() { committed } else { applied }.to_string()),
@@ -259,7 +259,7 @@ fn keyspace(context: &SessionContext) -> String {
     used.map(|(at, [keys, expires])| format!("db{at}:keys={keys},expires={expires},avg_ttl=0\r\n")).collect()
 }
 
-/// ROLE: a leader tells of its followers, a follower of its leader.
+/// `ROLE`: a leader lists its followers, and a follower names its leader.
 pub(crate) fn role(session: &mut Session, context: &mut SessionContext) {
     compose(session, context, |context, out| {
         let view = &context.view;

@@ -1,4 +1,5 @@
-//! Commands that concern the connection or this node alone: answered here and now, in their place among the others.
+//! Commands that concern only the connection or this node. The front end answers them itself, in order with
+//! the other replies.
 
 pub(crate) mod client;
 pub(crate) mod cluster;
@@ -21,7 +22,7 @@ use quorate_resp::acl::DEFAULT;
 use quorate_resp::command::Local;
 use quorate_resp::reply::{Version, Writer};
 
-/// Answers a command of the node's own.
+/// Answers a local command.
 pub(crate) fn answer(what: Local, session: &mut Session, context: &mut SessionContext, args: Args) {
     context.front_ends.statistics().count_local(what);
     session.login.held_since = None;
@@ -68,7 +69,7 @@ pub(crate) fn answer(what: Local, session: &mut Session, context: &mut SessionCo
     }
 }
 
-/// Writes a reply that tells of what is on the desk.
+/// Writes a reply that needs to read the `SessionContext`.
 pub(crate) fn compose(
     session: &mut Session,
     context: &mut SessionContext,
@@ -79,7 +80,7 @@ pub(crate) fn compose(
     session.reply(context, |out| out.raw(&bytes));
 }
 
-/// HELP, and Redis's text for a subcommand that there is not.
+/// Answers `HELP`, or gives Redis's error for an unknown subcommand.
 pub(crate) fn other_subcommand(session: &mut Session, context: &mut SessionContext, args: Args) {
     if args.is(1, "HELP")
         && args.len() == 2

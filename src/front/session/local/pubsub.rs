@@ -55,7 +55,7 @@ pub(crate) fn count_receivers(context: &mut SessionContext, op: Op, channel: &[u
     }
 }
 
-/// The same for an `EXEC` with these steps.
+/// Like `count_receivers`, for an `EXEC` with these steps.
 #[inline(never)]
 pub(crate) fn count_receivers_of_steps(context: &mut SessionContext, steps: &[u8]) {
     let counts = Vec::from_iter(Frames::new(steps).enumerate().filter_map(|(position, step)| {
@@ -66,7 +66,7 @@ pub(crate) fn count_receivers_of_steps(context: &mut SessionContext, steps: &[u8
     }
 }
 
-/// Makes the last planned command the first of a range, and puts `receivers` before that.
+/// Moves the last planned command into a reply plan of its own, and puts `receivers` before that plan.
 fn plan_receivers(context: &mut SessionContext, receivers: Receivers) {
     let Some(Plan::Write(range)) = context.plans.last_mut() else { return };
     let writes = range.writes.min(1);

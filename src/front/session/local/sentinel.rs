@@ -105,8 +105,9 @@ impl<'a> Sentinel<'a> {
         if is_wildcard && member.node == self.nodes.me { &self.local } else { member }
     }
 
-    /// Lettuce asks only the first node that accepts its connection, whatever that answers. A node that is cut off or loading would
-    /// keep it from the others, so it names one of those that it cannot reach.
+    /// Picks a node that this node cannot reach. Lettuce asks only the first node that accepts its
+    /// connection, whatever that answers, so a node that is cut off or loading would otherwise keep it from
+    /// the others.
     fn guess(&self, random: usize) -> Option<&'a Member> {
         let apart = Vec::from_iter(self.nodes.members.iter().filter(|it| !self.nodes.is_reachable(it.node)));
         random.checked_rem(apart.len()).map(|index| apart[index])

@@ -1,7 +1,8 @@
 //! `CLIENT STALENESS`: an upper bound of how stale a connection's last read was.
 //!
-//! A replica is at most as stale as the newest read index that it has committed (`Availability::confirmed`). That only improves between
-//! a read's submission and its answer. A degrading read was linearizable if no read of its group has fallen back since.
+//! A replica is at most as stale as the newest read index that it has committed (`Availability::confirmed`).
+//! That only improves between a read's submission and its answer. A read in the mode `DEGRADE` was
+//! linearizable if no read of its group has fallen back to a stale answer since.
 
 use crate::session::groups::{FIRST, Group};
 use crate::session::{Session, SessionContext};
@@ -13,7 +14,7 @@ pub(crate) struct LastRead {
     began: Instant,
     /// At most one for each group.
     parts: Vec<Part>,
-    /// A part went to an eventual group, which knows no bound in any mode.
+    /// A part went to an eventually consistent group, which has no bound in any mode.
     pub is_eventual: bool,
 }
 
@@ -22,7 +23,7 @@ struct Part {
     group: GroupId,
     /// `None` if no bound is known.
     staleness_ms: Option<u64>,
-    /// Of a degrading read: `Availability::degraded` before it.
+    /// For a read in the mode `DEGRADE`: the value of `Availability::degraded` before it.
     degraded: Option<u64>,
 }
 
@@ -32,7 +33,7 @@ impl LastRead {
         self.parts.clear();
     }
 
-    /// A command, or a part of one, goes to `group`.
+    /// Records that a command, or a part of one, goes to `group`.
     #[inline]
     pub fn note_class(&mut self, group: &Group, is_read: bool, is_part: bool) {
         if is_read {
@@ -40,7 +41,7 @@ impl LastRead {
         }
     }
 
-    /// The read goes to the replica of `group`, in a mode that allows stale answers.
+    /// Records that the read goes to the replica of `group`, in a mode that allows stale answers.
     pub fn note(&mut self, group: &Group, mode: ReadMode) {
         if self.parts.last().is_some_and(|part| part.group == group.id.group()) {
             return;
@@ -62,7 +63,7 @@ impl LastRead {
     }
 }
 
-/// The connection's earlier reads are answered.
+/// Answers `CLIENT STALENESS`. The connection's earlier reads must be answered.
 pub(crate) fn staleness(session: &mut Session, context: &mut SessionContext) {
     let of_part = |part: &Part| {
         let view = match part.group {
@@ -71,7 +72,7 @@ pub(crate) fn staleness(session: &mut Session, context: &mut SessionContext) {
         };
         let was_linearizable =
             view.is_some_and(|view| part.degraded == Some(view.availability.degraded.get()));
-        // 0 is kept for reads that were linearizable.
+        // 0 is reserved for reads that were linearizable.
         if was_linearizable { Some(0) } else { part.staleness_ms.map(|ms| ms.max(1)) }
     };
     let staleness =

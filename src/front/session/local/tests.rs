@@ -1,4 +1,4 @@
-//! What the node answers by itself, in both versions of the protocol.
+//! Tests the commands that a front end answers by itself, in RESP2 and RESP3.
 
 use crate::options::Options;
 use crate::session::tests::Client;
@@ -91,7 +91,7 @@ fn names_that_would_break_a_line_or_are_too_long_are_refused() {
 }
 
 #[test]
-fn without_the_password_only_the_door_opens() {
+fn without_the_password_only_login_commands_are_accepted() {
     let mut client = with_password();
     assert_eq!(client.ask("GET a"), "-NOAUTH Authentication required.\r\n");
     assert!(client.ask("HELLO 3").starts_with("-NOAUTH HELLO must be called"));
@@ -145,9 +145,10 @@ fn role_has_the_shape_of_redis() {
     assert_eq!(client.ask("ROLE"), "*5\r\n$5\r\nslave\r\n$0\r\n\r\n:0\r\n$7\r\nconnect\r\n:0\r\n");
 }
 
-/// A follower counts as connected while it is heard, and what it holds is what it has said.
+/// A follower counts as connected while the leader hears from it, and its offset is the one that it has
+/// reported.
 #[test]
-fn a_leader_tells_of_its_followers_what_it_knows() {
+fn a_leader_reports_the_state_of_its_followers() {
     let mut client = Client::new();
     client.context.now = Instant(5_000_000_000);
     assert!(client.ask("INFO replication").contains("connected_slaves:0\r\n"));

@@ -1,7 +1,8 @@
 //! `WAIT`: how many other nodes have made the connection's earlier writes durable.
 //!
-//! Under consensus the reply to a write proves a quorum of its group, and no timeout can make that number larger. An eventual group
-//! replies earlier, so the connection waits for the reports of the other members.
+//! Under consensus the reply to a write proves a quorum of its group, and waiting cannot make that number
+//! larger. An eventually consistent group replies earlier, so the connection waits for the reports of the
+//! other members.
 
 use super::{NOT_AN_INTEGER, integer};
 use crate::arguments::Args;
@@ -20,9 +21,9 @@ pub(crate) struct Written {
     /// The group of the last write, unless a `WAIT` has followed.
     last: Option<crate::batching::destination::Destination>,
     has_first: bool,
-    /// The fewest copies that an acknowledgement of another group has proved.
+    /// The fewest copies that an acknowledgement of a group other than group 1 has proved.
     fewest: Option<usize>,
-    /// The eventual groups.
+    /// The last write in each eventually consistent group.
     open: SortedMap<GroupId, LastWrite>,
     /// When the current `WAIT` began.
     pub since: Option<Instant>,
@@ -31,17 +32,17 @@ pub(crate) struct Written {
 /// What is known of a connection's last write in an eventual group.
 #[derive(Clone, Copy, Debug)]
 enum LastWrite {
-    /// Another node has taken it, so this one cannot follow it.
+    /// Another node has accepted the write, so this node cannot track it.
     Forwarded,
     Submitted,
     /// It is at or before this slot of the local log.
     Logged(Slot),
-    /// It has at most this counter.
+    /// The write's counter is at most this.
     Numbered(u64),
 }
 
 impl LastWrite {
-    /// The peers that have it. Call it only after the write was answered.
+    /// The number of peers that have the write. Call it only after the write was answered.
     fn copies(&mut self, replica: &Replication) -> usize {
         *self = match *self {
             _ if replica.service == Service::Forwarded => LastWrite::Forwarded,
@@ -67,7 +68,7 @@ impl Written {
     #[inline(never)]
     fn add(&mut self, Group { id, view, .. }: &Group, op: Op) {
         match view.availability.is_eventual {
-            // It goes to every group, and writes no key.
+            // `SCRIPT` goes to every group, and writes no key.
             _ if op == Op::Script => return,
             _ if *id == GROUP_ONE.into() => self.has_first = true,
             true if view.is_member => _ = self.open.insert(id.group(), LastWrite::Submitted),

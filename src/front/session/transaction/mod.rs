@@ -47,7 +47,8 @@ pub(crate) struct Queue {
     /// The group of the queued keys, by the routes of `Groups::version` `version`.
     group: Option<Destination>,
     version: u64,
-    /// Bytes queued by all connections. This queue's share is taken off when it is dropped, also with its connection.
+    /// The bytes queued by all connections. This queue's share is subtracted when it is dropped, also if its
+    /// connection closes.
     total: SharedCounter,
 }
 
@@ -166,7 +167,8 @@ impl Session {
         }
     }
 
-    /// The client may not have waited for the reply to a `WATCH` that is refused. The store never sees this token, so `EXEC` returns nil.
+    /// Breaks the connection's watch after a refused `WATCH`, whose reply the client may not have waited for.
+    /// The store never sees the new token, so `EXEC` returns nil.
     pub(crate) fn fail_watch(&mut self, context: &mut SessionContext) {
         self.watch.destination = self.watch.destination.filter(|_| self.watch.token != 0);
         context.watches += 1;

@@ -1,4 +1,5 @@
-//! What a connection hands to the log, and what it keeps from it. `tests/cluster/clients/transactions.txt` has the replies that Redis defines.
+//! Tests which commands of a transaction reach the log, and which do not.
+//! `tests/cluster/clients/transactions.txt` has the replies that Redis defines.
 
 use crate::options::Options;
 use crate::outcome::Outcome;
@@ -17,7 +18,7 @@ use quorate_runtime::io::Fd;
 
 const ABORTED: &str = "-EXECABORT Transaction discarded because of previous errors.\r\n";
 
-/// The batches that have left, as their commands.
+/// The commands of each submitted batch.
 fn batches(client: &mut Client) -> Vec<Vec<Op>> {
     client.leave();
     let ops = |request: Demand| match request {

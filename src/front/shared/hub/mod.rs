@@ -41,7 +41,7 @@ const WAKING: u64 = Class::Generic as u64
     | Class::SortedSet as u64
     | Class::Stream as u64
     | Class::Round as u64;
-/// Events of those classes that never do.
+/// The events of those classes that never end a wait.
 const NOT_WAKING: [&[u8]; 16] = [
     b"expire",
     b"persist",
@@ -80,7 +80,8 @@ pub(crate) struct Message {
     pub channel: Bytes,
     /// `None` if it was too long to be relayed.
     pub payload: Option<Bytes>,
-    /// The group that published it. A notification need not say, because its channel does.
+    /// The group that published it. For a notification it is not needed, because the channel identifies the
+    /// group.
     pub group: GroupId,
 }
 
@@ -108,14 +109,14 @@ pub struct Source {
     pub needs_relay: bool,
 }
 
-/// What one front end has yet to collect.
+/// The events that one front end has yet to collect.
 #[derive(Default)]
 pub(crate) struct Mail {
     pub messages: VecDeque<Message>,
     bytes: usize,
     /// The hashes of changed keys that reads may wait for.
     pub changed: SortedSet<u64>,
-    /// The seats that `Queues` has woken, in order.
+    /// The connections that `Queues` has woken, in order.
     pub called: Vec<u32>,
     /// Messages are missing.
     pub has_lost_messages: bool,
@@ -128,7 +129,7 @@ struct Inbox {
     /// Spares the front end the lock while there is no mail.
     has_mail: AtomicBool,
     has_subscribers: AtomicBool,
-    /// For some bits of a key's hash, how many blocked reads there are.
+    /// The number of blocked reads, indexed by some bits of a key's hash.
     awaited: Box<[AtomicU32]>,
 }
 
@@ -137,10 +138,10 @@ struct Inbox {
 pub(crate) struct Interests {
     pub subscribed: Counts,
     peers: peers::Peers,
-    /// The blocking commands in progress, and those of them that have found nothing.
+    /// The number of blocking commands in progress, and how many of them have found nothing.
     pub blocking: usize,
     pub blocked: usize,
-    /// `None` until the configuration or `CONFIG SET` has given them.
+    /// `None` until the configuration or `CONFIG SET` has set it.
     pub notifications: Option<Notifications>,
 }
 
@@ -151,7 +152,8 @@ struct Shared {
     notifications: SharedCounter,
     /// Never locked after `interests` or an inbox.
     queues: Mutex<Queues>,
-    /// These spare commands and events that lock: whether there are queues, and how many for some bits of a key's hash.
+    /// These let commands and events skip the lock of `queues`: whether there are queues, and their number by
+    /// some bits of a key's hash.
     has_queues: AtomicBool,
     queued: Box<[AtomicU32]>,
     inboxes: Box<[Inbox]>,
@@ -340,7 +342,7 @@ impl Hub {
         self.ring(shard as u8);
     }
 
-    /// Gives a shard's front end a turn.
+    /// Wakes a shard's front end.
     pub(crate) fn ring(&self, shard: u8) {
         if let Some(doorbell) = self.0.doorbells.get().and_then(|doorbells| doorbells.get(usize::from(shard)))
         {
@@ -369,7 +371,7 @@ impl Hub {
     pub(crate) fn set_has_subscribers(&self, shard: u8, has_subscribers: bool) {
         self.0.inboxes[usize::from(shard)].has_subscribers.store(has_subscribers, Ordering::Release);
     }
-    /// A shard begins or ceases to wait for a key.
+    /// Records that a shard begins or ceases to wait for a key.
     pub(crate) fn set_awaited(&self, shard: u8, hash: u64, is_awaited: bool) {
         count(&self.0.inboxes[usize::from(shard)].awaited, hash, is_awaited);
     }
@@ -388,7 +390,8 @@ impl Hub {
     pub(crate) fn interests(&self) -> MutexGuard<'_, Interests> {
         lock(&self.0.interests)
     }
-    /// Changes the number of blocked clients or the notifications, and with them what the stores record.
+    /// Changes the number of blocked clients or the notifications, and updates the classes of events that the
+    /// stores record.
     pub(crate) fn change(&self, change: impl FnOnce(&mut Interests)) {
         let mut interests = self.interests();
         change(&mut interests);

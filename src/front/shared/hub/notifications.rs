@@ -1,4 +1,4 @@
-//! [`Notifications`]: the value of `notify-keyspace-events`, and the messages that it makes of an event.
+//! [`Notifications`]: the value of `notify-keyspace-events`, and the messages that an event produces under it.
 
 use super::{Message, Topic};
 use bytes::Bytes;
@@ -9,7 +9,8 @@ const KEYEVENT: u64 = 1 << 33;
 pub(crate) const KEYSPACE_PREFIX: &[u8] = b"__keyspace@";
 pub(crate) const KEYEVENT_PREFIX: &[u8] = b"__keyevent@";
 
-/// What follows one of those prefixes and its database in a channel, or in a pattern for any database.
+/// The rest of a channel after one of those prefixes and the database number. It also accepts a pattern for
+/// any database.
 pub(crate) fn after_database<'a>(channel: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
     let rest = channel.strip_prefix(prefix)?;
     rest[rest.iter().take_while(|byte| byte.is_ascii_digit() || **byte == b'*').count()..]
@@ -17,7 +18,7 @@ pub(crate) fn after_database<'a>(channel: &'a [u8], prefix: &[u8]) -> Option<&'a
 }
 
 impl Message {
-    /// The key that it is about, if it is a notification.
+    /// The key that the message is about, if it is a keyspace notification.
     pub fn notified_key(&self) -> Option<&[u8]> {
         let in_payload = self.payload.as_deref().filter(|_| self.channel.starts_with(KEYEVENT_PREFIX));
         in_payload.or_else(|| after_database(&self.channel, KEYSPACE_PREFIX))

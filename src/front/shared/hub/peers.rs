@@ -50,7 +50,7 @@ pub(crate) struct Peers {
 struct Sender {
     /// `None` if a new stream is to start.
     stream: Option<u64>,
-    /// The names whose records are due after `unsent`, and their memory.
+    /// The changed names whose records are to be sent after `unsent`, and the memory that they take.
     changed: SortedSet<(Topic, Bytes)>,
     changed_bytes: usize,
     /// The headers and names of the records that bring the peer to `unsent_version`.
@@ -91,7 +91,7 @@ impl Peers {
         (!self.peers.is_empty()).then_some(self.version)
     }
 
-    /// The number of this node's subscribers of a name has changed.
+    /// Records that the number of this node's subscribers of a name has changed.
     pub fn note_change(&mut self, topic: Topic, name: &Bytes) {
         self.version += 1;
         for (sender, _) in self.peers.values_mut().filter(|(sender, _)| sender.stream.is_some()) {
@@ -126,7 +126,7 @@ impl Peers {
         }
     }
 
-    /// Sends what is due. Returns the version that all peers have which are not late.
+    /// Sends the chunks that are due. Returns the version that all peers have, except the late ones.
     pub fn poll(&mut self, now: Instant, local: &Counts, mut send: impl FnMut(NodeId, Vec<u8>)) -> u64 {
         let mut shared = self.version;
         for (peer, (sender, receiver)) in &mut self.peers {
@@ -226,7 +226,7 @@ impl Sender {
 }
 
 impl Receiver {
-    /// Returns how many bytes of that stream it has.
+    /// Takes a chunk, and returns how many bytes of that stream have arrived.
     fn receive(&mut self, now: Instant, stream: u64, offset: u64, bytes: &[u8]) -> u64 {
         // The number of a stream can repeat after a restart of its sender.
         if offset == 0 {

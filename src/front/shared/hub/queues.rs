@@ -1,13 +1,15 @@
-//! [`Queues`]: who waits in a blocking pop, at any node, in the order of the log. It decides whose turn it is.
+//! [`Queues`]: the clients of all nodes that wait in a blocking pop, in the order of the log. It decides whose turn it is.
 //!
-//! Clients that compete for the same elements of a key share a *queue*. A change of the key *calls* the client that has waited longest,
-//! and the queue is *active* until the key is empty again. Meanwhile later clients hold back their pops.
+//! Clients that compete for the same elements of a key share a *queue*. A change of the key *calls* the
+//! client that has waited longest, and the queue is *active* until the key is empty again. Meanwhile later
+//! clients hold back their pops.
 //!
-//! All of this only delays commands: a wrong queue can cost time or fairness, but no element. An active queue that makes no progress for
-//! `GRACE` is dropped, because its first client's node may be gone. This node's clients then try again, and so form a new one.
+//! All of this only delays commands: a wrong queue can cost time or fairness, but loses no element. An active
+//! queue that makes no progress for `GRACE` is dropped, because its first client's node may be gone. This
+//! node's clients then try again, and so form a new one.
 //!
-//! A node without a replica sees neither changes nor other nodes' clients. Its front ends fill *polled* queues with their own, and ask
-//! the store about the others (`contention`).
+//! A node without a replica sees neither changes nor other nodes' clients. Its front ends fill *polled*
+//! queues with their own clients, and ask the store about the others (`contention`).
 
 use crate::batching::destination::Destination;
 use quorate_core::base::{GroupId, Instant, SortedMap, SortedSet};
@@ -16,19 +18,21 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 pub(crate) const GRACE: Duration = Duration::from_millis(500);
-/// Beyond this many places of other nodes' clients, all of those are forgotten. Dead and faulty nodes never give theirs up.
+/// Beyond this many queue places of other nodes' clients, all of those are forgotten. Dead and faulty nodes
+/// never release theirs.
 const REMOTE_PLACES_MAX: usize = 1 << 17;
-/// After so many clients were served one by one, each calls two more. So a long queue empties in a logarithmic number of rounds.
+/// After this many clients were served one by one, each served client calls two more. So a long queue empties
+/// in a logarithmic number of rounds.
 const SERIAL_TURNS: usize = 3;
 
 /// The hash of a key, and a kind.
 pub(crate) type QueueId = (u64, u64);
-/// A shard and a seat.
+/// A shard, and a connection of that shard.
 pub(crate) type Address = (u8, u32);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Turn {
-    /// Nobody is known to have an element to take.
+    /// No element is known to be available.
     Idle,
     Called,
     /// Others go first. Ask again by then.
@@ -54,7 +58,7 @@ struct Local {
 struct Queue {
     /// By ticket: the connection, and whether it may take several elements. Invariant: not empty.
     places: SortedMap<u64, (u64, bool)>,
-    /// Those of this node.
+    /// The places of this node's connections.
     local: SortedMap<u64, Address>,
     /// The first `called` places have their turn. They are those with a ticket below `uncalled`.
     called: usize,
@@ -63,7 +67,7 @@ struct Queue {
     streak: usize,
     /// How often the first client was called in vain.
     losses: u32,
-    /// Set by the first to ask after the last progress.
+    /// Set by the first client that asks after the last progress.
     deadline: Option<Instant>,
     /// The commands that wait until no place has a ticket below theirs.
     held: SortedSet<(u64, Address)>,
@@ -77,20 +81,21 @@ impl Queue {
         self.places.first_key_value().map_or(u64::MAX, |(ticket, _)| *ticket)
     }
 
-    /// Calls clients until `count` have their turn. They race, so one that has lost before goes alone.
+    /// Calls clients until `count` have their turn. They race, so a client that has lost before is called
+    /// alone.
     fn call(&mut self, count: usize, woken: &mut Vec<Address>) {
         let more = if self.losses == 0 { count } else { 1 }.saturating_sub(self.called);
         for (ticket, _) in self.places.range(self.uncalled..).take(more) {
             (self.called, self.uncalled) = (self.called + 1, ticket + 1);
             woken.extend(self.local.get(ticket));
         }
-        // The next one watches the deadline.
+        // Wake the next client too, so that it watches the deadline.
         if 0 < more {
             woken.extend(self.local.range(self.uncalled..).next().map(|(_, address)| *address));
         }
     }
 
-    /// The key has nothing for these clients.
+    /// Makes the queue inactive, because the key has nothing for its clients.
     fn rest(&mut self, woken: &mut Vec<Address>) {
         self.losses = self.losses.saturating_add((0 < self.called && !self.is_polled).into());
         (self.called, self.uncalled, self.streak, self.deadline) = (0, 0, 0, None);
@@ -118,7 +123,7 @@ impl Queue {
 #[derive(Default)]
 pub(crate) struct Queues {
     queues: SortedMap<QueueId, Queue>,
-    /// Both by connection.
+    /// This and `locals` are keyed by connection.
     waiters: SortedMap<u64, Waiter>,
     locals: SortedMap<u64, Local>,
     remote_places: usize,
@@ -136,7 +141,7 @@ impl Queues {
 
     // ---- the log ------------------------------------------------------------------------------------------------
 
-    /// The key may have gained an element for these kinds of queues.
+    /// Records that the key may have gained an element for these kinds of queues.
     pub(super) fn change(&mut self, key: u64, kinds: RangeInclusive<u64>) {
         self.changes += 1;
         for (_, queue) in self.queues.range_mut((key, *kinds.start())..=(key, *kinds.end())) {
@@ -151,7 +156,7 @@ impl Queues {
         }
     }
 
-    /// The key is gone. The consumers of a stream get an error, and the others go on waiting.
+    /// Records that the key is gone. The consumers of a stream get an error, and the others go on waiting.
     pub(super) fn delete(&mut self, key: u64) {
         self.changes += 1;
         for ((_, kind), queue) in self.queues.range_mut((key, 0)..=(key, u64::MAX)) {
@@ -165,7 +170,7 @@ impl Queues {
 
     pub(super) fn observe(&mut self, group: GroupId, notice: &Notice) {
         match self.locals.get_mut(&notice.connection) {
-            // This node has sent it, perhaps about the connection's previous command.
+            // This node has sent the notice, perhaps about the connection's previous command.
             Some(_) if notice.keys.is_empty() => return,
             Some(local) => local.status = Some(notice.status),
             None => {}
@@ -179,7 +184,7 @@ impl Queues {
         }
     }
 
-    /// Events are missing.
+    /// Drops all queues, because events are missing.
     pub(super) fn reset(&mut self) {
         while let Some(id) = self.queues.keys().next().copied() {
             self.drop_queue(id);
@@ -246,7 +251,7 @@ impl Queues {
         }
     }
 
-    /// The deadline of an active queue. It drops one that is overdue.
+    /// The deadline of an active queue. An overdue queue is dropped.
     fn deadline(&mut self, id: QueueId, now: Instant) -> Option<Instant> {
         let queue = self.queues.get_mut(&id).filter(|queue| 0 < queue.called)?;
         let deadline = *queue.deadline.get_or_insert(now.after(GRACE));
@@ -269,12 +274,13 @@ impl Queues {
         self.locals.remove(&connection);
     }
 
-    /// What the replica has reported about the attempt that was just answered.
+    /// Takes the status that the replica has reported for the attempt that was just answered.
     pub fn take_status(&mut self, connection: u64) -> Option<Status> {
         self.locals.get_mut(&connection)?.status.take()
     }
 
-    /// A client that has lost its place is called, so that it takes a new one. `has_seen` says that a read has found an element.
+    /// Whether it is the connection's turn. A client that has lost its place is called, so that it takes a
+    /// new one. `has_seen` says that a read has found an element.
     pub fn turn(&mut self, connection: u64, has_seen: bool, now: Instant) -> Turn {
         let Some(waiter) = self.waiters.get(&connection) else { return Turn::Called };
         let (ticket, ids) = (waiter.ticket, Vec::from_iter(waiter.queues.iter().copied()));
@@ -294,7 +300,7 @@ impl Queues {
 
     // ---- later commands -----------------------------------------------------------------------------------------
 
-    /// All who wait now have a lower ticket.
+    /// The next ticket. All clients that wait now have a lower one.
     pub fn ticket(&self) -> u64 {
         self.next_ticket
     }
@@ -305,7 +311,7 @@ impl Queues {
         self.queues.range(ids).filter(move |(_, queue)| queue.first() < ticket).map(|(id, _)| *id)
     }
 
-    /// Has the first client of each polled queue look at its keys.
+    /// Calls the first client of each polled queue, so that it checks its keys.
     pub fn poll(&mut self, ids: &[QueueId]) {
         for id in ids {
             if let Some(queue) = self.queues.get_mut(id).filter(|queue| queue.is_polled) {
@@ -314,7 +320,8 @@ impl Queues {
         }
     }
 
-    /// The first of these `earlier` queues that holds a command back, and until when at most. It is woken if the queue is done sooner.
+    /// The first of these `earlier` queues that holds a command back, and until when at most. The command is
+    /// woken if the queue is done sooner.
     pub fn hold(
         &mut self,
         ids: &[QueueId],
@@ -338,7 +345,8 @@ impl Queues {
         self.changes
     }
 
-    /// A read after so many `changes` has found nothing for the clients of this queue.
+    /// Records that a read has found nothing for the clients of this queue. `changes` is the number of
+    /// changes before that read.
     pub fn cancel_turn(&mut self, id: QueueId, changes: u64) {
         if let Some(queue) = self.queues.get_mut(&id).filter(|queue| queue.changed_at <= changes) {
             queue.rest(&mut self.woken);

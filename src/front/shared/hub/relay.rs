@@ -12,11 +12,12 @@ use quorate_resp::{Op, batch};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
-/// The size of a batch, and of a relayed message with its channel.
+/// The maximum size of a batch, and of a relayed message with its channel.
 const PART_BYTES_MAX: usize = 512 << 10;
 /// Further messages are dropped while this many bytes wait.
 const QUEUED_BYTES_MAX: usize = 16 << 20;
-/// How often a batch is sent while group 1 has no leader. Each attempt waits for one.
+/// The maximum number of attempts to send a batch while group 1 has no leader. Each attempt waits for a
+/// leader.
 const ATTEMPTS_MAX: u32 = 8;
 
 /// The bits of a message's first byte.

@@ -9,13 +9,13 @@ use quorate_runtime::io::driver::Doorbell;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// `PUBLISH` counts no further pattern after so many steps of matching, because all shards wait for it.
+/// `PUBLISH` counts no further pattern after this many steps of matching, because all shards wait for it.
 const COUNTING_STEPS_MAX: usize = 1 << 24;
 
 /// The number of subscribers of each name, by `Topic`.
 pub(crate) type Counts = [SortedMap<Bytes, usize>; 3];
 
-/// What connects the front ends with the agent that carries the messages of `peers`.
+/// Connects the front ends with the *carrier*, the agent that sends and receives the messages of `peers`.
 #[derive(Default)]
 pub(super) struct Sharing {
     carrier: OnceLock<Arc<dyn Doorbell>>,
@@ -37,7 +37,7 @@ impl Interests {
 }
 
 impl Hub {
-    /// A connection of this node begins or ends a subscription.
+    /// Records that a connection of this node begins or ends a subscription.
     pub(crate) fn count_subscriber(&self, topic: Topic, name: Bytes, is_added: bool) {
         let interests = &mut *self.interests();
         interests.peers.note_change(topic, &name);
@@ -53,7 +53,8 @@ impl Hub {
         }
     }
 
-    /// If peers have yet to learn of a change: a number, and the value that it has reached once they have.
+    /// If peers have yet to learn of a change: a shared counter, and the value that it reaches once they
+    /// have.
     pub(crate) fn unshared_changes(&self) -> Option<(SharedCounter, u64)> {
         let shared = &self.0.sharing.version;
         let version = self.interests().peers.version().filter(|version| shared.get() < *version)?;
@@ -78,7 +79,7 @@ impl Hub {
         (receivers, steps)
     }
 
-    /// Names the doorbell of the agent that calls [`Hub::share_subscriptions`].
+    /// Sets the doorbell of the agent that calls [`Hub::share_subscriptions`].
     pub fn set_carrier(&self, doorbell: Arc<dyn Doorbell>) {
         self.0.sharing.carrier.get_or_init(|| doorbell);
     }

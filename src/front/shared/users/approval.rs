@@ -1,4 +1,5 @@
-//! In a zero-trust cluster, a front end takes only the tables of users whose digests are in the signed catalog. So it need not trust group 1.
+//! In a zero-trust cluster, a front end accepts a table of users only if its digest is in the signed catalog.
+//! So it need not trust group 1.
 
 use super::{Shared, Users};
 use quorate_catalog::Catalog;
@@ -12,9 +13,9 @@ pub(super) struct Approval {
     allowed: Option<[Digest; 2]>,
     /// The digest of the table in use, if `allowed` is set.
     current: Digest,
-    /// Until then its fields, which `edit` changes without hashing them all.
+    /// Until `allowed` is set: the table's fields, which `edit` changes without hashing them all.
     fields: SortedMap<Vec<u8>, Vec<u8>>,
-    /// The last table that was not taken. Its catalog may arrive later.
+    /// The last table that was not accepted. Its catalog may arrive later.
     waiting: Option<(Vec<u8>, Digest, Table)>,
 }
 

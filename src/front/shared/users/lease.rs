@@ -1,7 +1,8 @@
-//! A lease on the table of users, which spares a login the read of group 1 where that group may be far away.
+//! A lease on the table of users. With it a login needs no read of group 1, which may be far away.
 //!
-//! The node reads group 1 in the background. A read that began at time T brings every change that was committed before T. A change is
-//! acknowledged [`CHANGE_DELAY`] after its commit, so until T plus that delay the node has every acknowledged change.
+//! The node reads group 1 in the background. A read that began at time T returns every change that was
+//! committed before T. A change is acknowledged [`CHANGE_DELAY`] after its commit, so until T plus that delay
+//! the node has every acknowledged change.
 
 use super::Users;
 use crate::shared::caller::Caller;
@@ -25,7 +26,7 @@ fn has_local_keys(routes: &Routes) -> bool {
 impl Users {
     /// How long the reply to a change of users must wait, if other nodes may hold leases.
     pub fn change_delay(&self, routes: &Routes, now: Instant) -> Option<Duration> {
-        // Leases outlast the last eventual class for a moment.
+        // Leases briefly outlast the last eventually consistent class.
         (has_local_keys(routes) || self.is_leased(now)).then_some(CHANGE_DELAY)
     }
 

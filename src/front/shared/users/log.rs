@@ -3,7 +3,7 @@
 use quorate_resp::reply::Writer;
 use std::collections::VecDeque;
 
-/// The defaults of Redis. An event joins an equal one among the newest few, if that is recent.
+/// The defaults of Redis. An event is merged with an equal one among the newest few, if that is recent.
 const ENTRIES_MAX: usize = 128;
 const JOINED_AMONG: usize = 10;
 const JOINED_WITHIN_MS: u64 = 60_000;

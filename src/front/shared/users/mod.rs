@@ -1,6 +1,8 @@
-//! Users in the front end. Each shard holds a copy of the table of users, and decides about every command before it is submitted.
+//! Users in the front end. Each shard holds a copy of the table of users, and checks every command before it
+//! is submitted.
 //!
-//! `log` is `ACL LOG`, and `throttle` slows down wrong passwords. `session::acl` has the part of each connection.
+//! `log` is `ACL LOG`, and `throttle` slows down wrong passwords. `session::acl` has the per-connection
+//! logic.
 //!
 //! A connection that no rule or quota restricts skips all of this with one branch.
 
@@ -33,7 +35,7 @@ pub enum UserSource {
     Remote,
 }
 
-/// What all front ends of a node share about users. All clones are the same.
+/// The state about users that all front ends of a node share. Clones refer to the same state.
 #[derive(Clone, Debug, Default)]
 pub struct Users(pub(crate) Arc<Shared>);
 
@@ -54,9 +56,9 @@ pub(crate) struct Shared {
     refusals: Mutex<SortedMap<NodeId, u64>>,
     pub(crate) log: Mutex<log::Log>,
     pub(crate) throttle: Mutex<throttle::Throttle>,
-    /// They outlive connections, so that reconnecting does not refill a quota.
+    /// The meters outlive connections, so that reconnecting does not refill a quota.
     meters: Mutex<SortedMap<MeterKey, Arc<Meter>>>,
-    /// What the settings in the table apply to.
+    /// The objects that the settings in the table configure.
     configured: Option<(Hub, Arc<Latencies>)>,
 }
 
@@ -80,7 +82,7 @@ impl Default for Shared {
 }
 
 impl Shared {
-    /// A replica that is being repaired goes back in time. The users must not.
+    /// The state of a replica under repair goes back in time, but the table of users must not.
     fn is_newer(&self, table: &Table) -> bool {
         self.table.latest().version < table.version
     }
@@ -90,7 +92,7 @@ impl Shared {
             Subject::User => table.users.get(name).is_some_and(|account| account.created == *created),
             Subject::Group => table.groups.contains_key(name),
         });
-        // On the store's thread, so that the events of the next entry already follow the new flags.
+        // This runs on the store's thread, so that the events of the next entry already follow the new flags.
         if let Some((hub, latencies)) = &self.configured {
             let settings =
                 table.settings.iter().flat_map(|(name, value)| Setting::parse(name.as_bytes(), value));
@@ -122,7 +124,7 @@ impl Listener for Shared {
         lock(&self.refusals).insert(sender, time_ms);
     }
     fn denied_in_script(&self, user: &str, reason: &'static str, object: &[u8], time_ms: u64) {
-        // Before that, the entry may be one that the node replays.
+        // Before the confirmation, the entry may be one that the node replays.
         if self.is_confirmed.load(Ordering::Acquire) {
             lock(&self.log).add(
                 log::Event::new(reason, "lua", object, user.as_bytes()),
@@ -134,12 +136,12 @@ impl Listener for Shared {
 }
 
 impl Users {
-    /// Users whose table also configures these.
+    /// Creates users whose table also configures `hub` and `latencies`.
     pub(crate) fn configuring(hub: Hub, latencies: Arc<Latencies>) -> Users {
         Users(Arc::new(Shared { configured: Some((hub, latencies)), ..Shared::default() }))
     }
 
-    /// What the node's stores report to.
+    /// The listener that the node's stores report to.
     pub fn listener(&self) -> Arc<dyn Listener> {
         self.0.clone()
     }
@@ -152,14 +154,15 @@ impl Users {
         }
     }
 
-    /// Whether a replica that has applied this slot knows the users as well as the node ever did.
+    /// Whether a replica that has applied this slot has the newest table of users that the node has ever
+    /// logged.
     pub(crate) fn is_as_logged(&self, applied: u64) -> bool {
         self.is_approved()
             && (0 < applied || self.0.has_log.load(Ordering::Relaxed))
             && self.0.last_change.load(Ordering::Relaxed) <= applied
     }
 
-    /// Whether the user takes any password on a node whose `client.password` is `configured`.
+    /// Whether the user accepts any password on a node whose `client.password` is `configured`.
     pub fn is_open(&self, name: &str, configured: Option<quorate_resp::acl::PasswordHash>) -> bool {
         self.0.table.latest().users.get(name).is_some_and(|account| account.user.is_open(configured))
     }
@@ -199,9 +202,10 @@ pub(crate) struct Access {
     pub(crate) is_confirmed: bool,
     /// The classes that have a quota.
     pub(crate) groups: SortedMap<String, (Quota, Arc<Meter>)>,
-    /// Until when commands wait for group 1 to load or to elect a leader, and whether it was loading when they began to.
+    /// Until when commands wait for group 1 to load or to elect a leader, and whether it was loading when the
+    /// wait began.
     pub(crate) grace: Option<(Instant, bool)>,
-    /// Group 1 has no quorum, so commands that do not need one go by the unconfirmed table.
+    /// Group 1 has no quorum, so commands that do not need one are checked against the unconfirmed table.
     pub(crate) has_given_up: bool,
     /// When a native client last got the table, and when it last asked for it.
     pub(crate) fetched_at: Option<Instant>,

@@ -1,7 +1,7 @@
-//! [`Throttle`]: spaces the logins of one host as one user after wrong passwords.
+//! [`Throttle`]: after wrong passwords, delays the further logins of that host as that user.
 //!
-//! The wait comes before the password is compared, and covers all connections of the host. A delay of the error alone would not slow
-//! anybody down, because a missing reply is as good as an error.
+//! The wait comes before the password is compared, and covers all connections of the host. Delaying only the
+//! error would not slow an attacker down, because a missing reply reveals as much as an error.
 
 use quorate_core::base::{Instant, SortedMap};
 use std::time::Duration;
@@ -38,7 +38,8 @@ impl Throttle {
     }
 
     pub fn fail(&mut self, key: Key, now: Instant) {
-        // Those with few failures go first, so that a flood of names does not free the one that is being guessed.
+        // Evict the entries with few failures first, so that a flood of names does not evict the one that is
+        // being guessed.
         let mut needed = 1u32;
         while ENTRIES_MAX <= self.failures.len() || 1 < needed && ENTRIES_MAX / 2 < self.failures.len() {
             self.failures.retain(|_, (count, last)| needed < *count && now.since(*last) < KEPT_FOR);

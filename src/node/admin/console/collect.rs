@@ -1,4 +1,5 @@
-//! Builds this node's [`Summary`], and the [`Overview`] of all members. It runs only on request, so an unwatched cluster pays nothing.
+//! Builds this node's [`Summary`], and the [`Overview`] of all members. It runs only on request, so it costs
+//! nothing while no console is open.
 
 use super::health::{self, Reach, Reports};
 use super::peers;
@@ -66,7 +67,8 @@ pub(in crate::admin) async fn overview(context: &Context) -> Response {
         group_count: groups.all.len() as u64,
         partition: context.status.facts().partition,
     };
-    // `Overview` is released, so it cannot get another field.
+    // `Overview` is part of the released API, so it cannot get another field. The additional fields are
+    // spliced into its JSON.
     let fields = serde_json::to_string(&overview).expect("plain data");
     let operations = json!(groups.catalog.unfinished());
     let body = format!(

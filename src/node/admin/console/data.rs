@@ -26,12 +26,12 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 /// No more commands are sent before their replies are read, so that neither side waits for a full socket.
 const PIPELINED: usize = 200;
 const DESCRIBED_MAX: usize = 100;
-/// Of each string in a value. It is more than is shown.
+/// The most bytes that are kept of each string in a value. This is more than is shown.
 const VALUE_BYTES_MAX: usize = 4096;
 const INDEXES_MAX: usize = 200;
 const RUNNING_MAX: usize = 4;
 
-/// The requests that have a thread.
+/// The number of running requests, each of which has a thread.
 static RUNNING: AtomicUsize = AtomicUsize::new(0);
 
 struct Running;
@@ -71,8 +71,8 @@ pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Re
     let config = access.directory.config().clone();
     let configured = config.client.password.as_ref().map(|password| hash_password(password.0.as_bytes()));
     let is_open = access.directory.routes().latest().front_ends.users().is_open(&query.user, configured);
-    // The node's own connection may come from loopback, where such a user logs in. With `client.insecure`, a firewall may be all that
-    // protects the client port.
+    // The node's own connection may come from loopback, where a user without a password can log in. With
+    // `client.insecure`, a firewall may be all that protects the client port.
     if is_open && !is_local(&config.admin.listen) && (config.admin.open_reads || !config.client.insecure) {
         let why = "this user has no password, and this endpoint listens beyond loopback; log in as a user with a password";
         return Err(error(403, why));
@@ -101,14 +101,16 @@ fn connect(config: &Resolved, query: &Query, secret: &str) -> io::Result<Connect
     // The certificate has the name by which clients know the node.
     let address = if tls.is_some() { &config.own_member().client } else { &config.client.listen };
     let mut connection = Server { address: address.clone(), tls, ..Server::default() }.connect()?;
-    // Behind a load balancer another node may answer, and refuse this. The quota then applies, and a refusal fails the page.
+    // Behind a load balancer another node may answer, and refuse this secret. The user's quota then applies,
+    // and a refusal fails the page.
     connection.ask(&[b"HELLO", b"2", b"CONSOLE", secret.as_bytes()])?;
     connection.call(&[b"AUTH", query.user.as_bytes(), query.password.as_bytes()])?;
     connection.select(query.database)?;
     Ok(connection)
 }
 
-/// A connection of one user. It does not send what the user may not run, which would fill `ACL LOG` and the counts of errors.
+/// A connection of one user. It does not send commands that the user may not run, because they would fill
+/// `ACL LOG` and the error counts.
 struct Reader {
     connection: Connection,
     front_ends: FrontEnds,
@@ -122,7 +124,7 @@ impl Reader {
             .is_some_and(|it| self.front_ends.users().check(&self.user, it, args.iter().copied()).is_ok())
     }
 
-    /// Sends the commands together. A reply is `None` if the user may not run the command, or if that is empty.
+    /// Pipelines the commands. A reply is `None` if the command is empty, or the user may not run it.
     fn ask_all(&mut self, commands: &[Vec<&[u8]>]) -> io::Result<Vec<Option<Reply>>> {
         let mut replies = Vec::new();
         for some in commands.chunks(PIPELINED) {
@@ -151,7 +153,7 @@ impl Reader {
     }
 }
 
-/// A part that is refused has the reason in its place.
+/// Builds the response. A section that is refused is replaced by the reason.
 fn read_page(reader: &mut Reader, query: &Query) -> io::Result<Value> {
     if !query.keys.is_empty() {
         reader.connection.text_bytes_max = VALUE_BYTES_MAX;
@@ -192,7 +194,8 @@ fn indexes(reader: &mut Reader) -> io::Result<Value> {
     Ok(rows.into())
 }
 
-/// The log is shared by all users. So this has only the commands that the user could have sent, and no argument but the first key.
+/// Lists slow commands. All users share the slow log, so this shows only the commands that this user could
+/// have sent, and no argument but the first key.
 fn slow_commands(reader: &mut Reader) -> io::Result<Value> {
     let entries = reader.call(&[b"SLOWLOG", b"GET", b"128"])?;
     let row = |entry: &Reply| {

@@ -1,4 +1,5 @@
-//! The last hour of every member. Each node sends its points to all others, so a node's history outlives it.
+//! Keeps the last hour of every member's metrics. Each node sends its data points to all others, so its
+//! history survives its failure.
 
 use super::peers;
 use super::usage::{Commands, Counts};
@@ -12,10 +13,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 const PERIOD: Duration = Duration::from_secs(10);
-/// So that the console of a new cluster is not empty.
+/// The first point comes early, so that the console of a new cluster is not empty.
 const FIRST_PERIOD: Duration = Duration::from_secs(2);
 const KEPT_FOR: Duration = Duration::from_secs(3600);
-/// Of one member, however often it sends.
+/// The most points that are kept of one member, however often it sends.
 const POINTS_MAX: usize = 400;
 const COLUMNS: [&str; 9] = ["age", "writes", "reads", "p50", "p99", "p999", "cpu", "memory", "disk"];
 
@@ -31,7 +32,7 @@ pub(crate) async fn record_history(context: Rc<Context>) {
         env::sleep(std::mem::replace(&mut pause, PERIOD)).await;
         let (old, mut new) = (std::mem::replace(&mut before, read()), before.clone());
         let [writes, reads, passed, cpu] = std::array::from_fn(|at| (new.0[at] - old.0[at]).max(0.0));
-        // It fails after a class was dropped.
+        // The subtraction fails after a class was dropped.
         let has_writes = new.1.subtract(&old.1).is_ok() && !new.1.is_empty();
         let [p50, p99, p999] = [0.5, 0.99, 0.999]
             .map(|it| if has_writes { new.1.value_at_quantile(it) as f64 / 1e9 } else { f64::NAN });

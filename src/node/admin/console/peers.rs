@@ -1,7 +1,8 @@
-//! Exchanges summaries over the peer links, because one node's admin port is often all that an operator can reach.
+//! Exchanges the nodes' status summaries for the console over the peer links, because an operator can often
+//! reach only one node's admin port.
 //!
-//! A request is the byte 0. A reply is the byte 1, and then a [`Reply`] as JSON. The byte 2 begins a point of `history`, and the
-//! byte 3 the groups that the sender leads.
+//! The first byte of a message is its type: 0 is a request, 1 is a [`Reply`] as JSON, 2 is a point of
+//! `history`, and 3 lists the groups that the sender leads.
 
 use super::collect;
 use quorate_core::base::{Arrange, NodeId, NodeSet, SortedMap, lock};
@@ -24,7 +25,7 @@ const REPLY: u8 = 1;
 const POINT: u8 = 2;
 const LEADS: u8 = 3;
 const REPLY_BYTES_MAX: usize = 16 << 10;
-/// So many threads take about a quarter of a reply.
+/// This many threads fill about a quarter of a reply.
 const THREADS_KEPT: usize = 32;
 const SETS_KEPT: usize = 16;
 const SYMPTOMS_KEPT: usize = 4;
@@ -36,7 +37,8 @@ const POLL_EVERY: Duration = Duration::from_millis(10);
 /// An older summary is not shown.
 const AGE_MAX: Duration = Duration::from_secs(3);
 
-/// `Summary` is released, so it cannot get another field. Older nodes read a reply as a summary, and send nothing else.
+/// A summary with additional fields. `Summary` is part of the released API, so it cannot get another field.
+/// Older nodes read a reply as a plain summary, and send only that.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Reply {
     #[serde(flatten)]
@@ -94,7 +96,7 @@ pub(super) async fn summaries(context: &Context, directory: &Directory) -> Sorte
     let asked_at = recent.unwrap_or_else(|| {
         let now = env::now();
         context.send_to_peers(peers, Topic::Console, &[REQUEST]);
-        // The own summary is as old as the others, or the peers would seem to lag.
+        // Take this node's summary at the same time as the peers take theirs, or they would seem to lag.
         let (own, mut state) = (Reply::own(context, directory), state(context));
         own.keep(&mut state, directory.config().node.id, now);
         *state.asked_at.insert(now)
@@ -148,7 +150,7 @@ pub(crate) async fn serve_peers(context: Rc<Context>) {
     }
 }
 
-/// A reply that is too long loses its least busy threads, and then the ends of its other lists.
+/// Encodes a reply. If it is too long, drops its least busy threads, and then the ends of its other lists.
 fn encode_reply(mut reply: Reply) -> Vec<u8> {
     loop {
         let mut bytes = vec![REPLY];

@@ -13,10 +13,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 const CHECK_EVERY: Duration = Duration::from_secs(5);
-/// A class raises the alert again only after it has fallen below this.
+/// A class raises the alert again only after its usage has fallen below this fraction of its quota.
 const RECOVERED: f64 = 0.8;
 
-/// The replica sets that hold keys, with those of their local replicas that are `wanted`.
+/// Returns the usage of each replica set that holds keys, summed over its local replicas that are `wanted`.
 fn sets(groups: &Groups, wanted: impl Fn(&Group) -> bool) -> Vec<(u32, ClassUsage)> {
     let mut sets = BTreeMap::<u32, ClassUsage>::new();
     let has_data = |group: &Group| group.is_member && groups.catalog.is_owner(&group.class);
@@ -44,7 +44,7 @@ fn classes(groups: &Groups, wanted: impl Fn(&Group) -> bool) -> Vec<ClassUsage> 
     ClassUsage::by_class(sets(groups, wanted).iter().map(|(_, set)| set))
 }
 
-/// What became of some commands of this node's clients.
+/// Counts of the commands of this node's clients, by outcome.
 #[derive(Clone, Copy, Default)]
 pub struct Counts {
     pub reads: u64,
@@ -66,7 +66,7 @@ impl Counts {
 /// The commands of this node's clients since it started.
 pub(super) struct Commands {
     pub all: Counts,
-    /// Of the classes that have metrics.
+    /// The counts of each class that has metrics.
     pub classes: BTreeMap<String, Counts>,
 }
 

@@ -1,4 +1,5 @@
-//! `GET /adapt` and `POST /adapt/permit`. A permit is the file `permits/VERSION.json` in the data directory.
+//! `GET /adapt` and `POST /adapt/permit`. A permit is this node's share of the operator's advance approval of
+//! a protocol switch. It is stored as `permits/VERSION.json` in the data directory.
 
 use super::error;
 use quorate_catalog::Class;

@@ -1,4 +1,4 @@
-//! `/members/addresses`: where this node runs, and where others have moved.
+//! `/members/addresses`: shows this node's addresses, and accepts new peer addresses for other nodes.
 
 use super::error;
 use quorate_core::wire::members::{ADDRESS_BYTES_MAX, Member, MemberId};
@@ -24,7 +24,7 @@ pub fn show(context: &Context) -> Response {
     )
 }
 
-/// Takes peer addresses to try beside the listed ones, until the node restarts.
+/// Accepts peer addresses that the node tries in addition to those in the membership, until it restarts.
 pub(super) fn announce(context: &Context, request: &Request) -> Response {
     let Some(access) = context.probe.groups() else { return error(503, NO_GROUPS) };
     let Some(addresses) = parse(&request.body) else {

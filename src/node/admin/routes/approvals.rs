@@ -1,4 +1,8 @@
-//! A node as the holder of shares of the operator's approvals. It releases one only on its own evidence, whatever the controller claims.
+//! The routes that store and release this node's shares of the operator's approvals.
+//!
+//! An *approval* is a node replacement that the operator has signed in advance, in one or more *stages*. Each
+//! node holds a secret share of it. A node releases its share only on its own evidence that the old node is
+//! lost or faulty, whatever the healing controller claims.
 
 use super::error;
 use super::healing::{Answer, body};
@@ -120,7 +124,8 @@ pub(super) async fn release(context: &Context, access: &GroupAccess, request: &R
     let catalog = &access.directory.latest().catalog;
     let part = part.filter(|part| part.replacement == wanted && part.is_for(catalog));
     let checked = match part.as_ref().and_then(|part| part.stage.as_ref()) {
-        // This node's catalog has the signature of an earlier stage, so a quorum has had the evidence.
+        // This node's catalog has the signature of an earlier stage, so a quorum has already seen the
+        // evidence.
         Some(stage) if stage.base < catalog.version => check_moved(context, catalog, &stage.ends).await,
         _ => check_lost(context, access, old).await,
     };
@@ -142,7 +147,7 @@ async fn check_lost(context: &Context, access: &GroupAccess, id: MemberId) -> Re
             "this node has no proof against node {id}, and has not lost it for healing.replace_after"
         ));
     }
-    // A released share cannot be taken back, so maintenance must not release any.
+    // A released share cannot be revoked, so a node that is down for maintenance must not cause a release.
     match local_state(access).await {
         Some(state) if state.drained.contains(&id.get()) => Err(format!("node {id} is drained")),
         Some(state) if state.mode_in(&access.directory) != HealingMode::Act => {
@@ -152,7 +157,8 @@ async fn check_lost(context: &Context, access: &GroupAccess, id: MemberId) -> Re
     }
 }
 
-/// Replicas give up their old state when a move ends. So this node asks the new members of these classes itself whether they have it.
+/// Asks the new members of these classes whether they have the state. Replicas delete their old state when a
+/// move ends, so this node checks for itself.
 async fn check_moved(context: &Context, catalog: &Catalog, classes: &[u32]) -> Result<(), String> {
     let (now, digest) = (&context.membership.latest().membership, &to_hex(&catalog.digest().0));
     let moving = || catalog.moving().filter(|(class, _)| classes.contains(&class.first_group.0));

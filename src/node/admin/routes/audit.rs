@@ -38,7 +38,7 @@ pub(in crate::admin) async fn list(context: &Context, request: &Request) -> Resp
     }
 }
 
-/// `POST /audit/witness?id=N`: takes an event of a witness, which has no store to append it through.
+/// `POST /audit/witness?id=N`: appends an audit event for a witness, which has no store of its own.
 pub(in crate::admin) async fn adopt(context: &Context, request: &Request) -> Response {
     let now = &context.membership.latest().membership;
     let is_witness = |id: &&str| now.witnesses.iter().any(|node| id.parse() == Ok(now.id_at(node).get()));

@@ -1,4 +1,9 @@
-//! The routes under `/backup`, which `ctl backup` calls. `protocol` has their messages. The caller has checked the token.
+//! The routes under `/backup`, which `ctl backup` calls. `protocol` has their messages. The caller has
+//! checked the token.
+//!
+//! A *marker* is a command that is submitted to a group. A *capture* is a snapshot that a replica begins when
+//! it executes that marker. The *source* node sends the snapshot, and the other nodes send only its
+//! fingerprint.
 
 use crate::admin::server::{Stream, send};
 use quorate_control::backup::manifest::{Locations, Manifest};
@@ -26,12 +31,12 @@ use std::time::{Duration, Instant};
 const RESPONSE_HEAD: &[u8] =
     b"HTTP/1.1 200 OK\r\nContent-Type: application/octet-stream\r\nConnection: close\r\n\
                                Cache-Control: no-store\r\n\r\n";
-/// A marker is submitted again for this long, which covers an election.
+/// How long the submission of a marker is retried. This covers an election.
 const SUBMIT_FOR: Duration = Duration::from_secs(8);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// A capture ends when no marker has executed or the client has read nothing for this long. It holds memory until then.
 const STALL_MAX: Duration = Duration::from_secs(60);
-/// The same while the client may be reading the other partitions of a class from other nodes.
+/// Replaces `STALL_MAX` while the client may be reading the other partitions of a class from other nodes.
 const QUEUED_MAX: Duration = Duration::from_secs(3600);
 const ALIVE_EVERY: Duration = Duration::from_secs(1);
 const POLL_PAUSE: Duration = Duration::from_millis(1);
@@ -104,7 +109,7 @@ enum Target {
 
 /// The captures of one `POST /backup/capture`. Dropping it cancels them.
 pub(in crate::admin) struct Captured {
-    /// Each with the number that is set while its replica differs from a quorum.
+    /// Each capture with a counter that is nonzero while its replica differs from a quorum.
     captures: Vec<(GroupId, Capture, SharedCounter)>,
     /// The requested groups of which this node has no replica, or one that is known to differ from the others.
     missing: Vec<GroupId>,
@@ -114,7 +119,8 @@ pub(in crate::admin) struct Captured {
     /// How long the client may read nothing.
     stall_max: Duration,
     _submissions: Vec<env::Task<()>>,
-    /// Tells whether the captures have begun while no transaction was partly applied, if they must.
+    /// Receives the result of the barrier, if one is used. The barrier makes the captures begin while no
+    /// transaction is partly applied.
     barrier: Option<env::Receiver<Result<(), &'static str>>>,
 }
 
@@ -251,7 +257,7 @@ impl Output<'_> {
             match next.take().or_else(|| capture.next()) {
                 None => self.pause().await?,
                 Some(CaptureItem::Failed(why)) => break Frame::Failed(group, why),
-                // The comparison may have found the difference after the marker.
+                // The comparison of replicas may have found a difference since the marker.
                 Some(CaptureItem::End) if repairing.get() != 0 => {
                     break Frame::Failed(group, format!("the group {REPAIRING}"));
                 }
@@ -270,7 +276,7 @@ impl Output<'_> {
                     Err(damage) => break Frame::Failed(group, damage.to_string()),
                 },
             }
-            // The thread also writes snapshots and answers health checks.
+            // Yield, because this thread also writes snapshots and answers health checks.
             env::yield_now().await;
         };
         self.send(last).await
@@ -280,7 +286,7 @@ impl Output<'_> {
         self.last_sent = env::now();
         send(self.stream, &frame.encode(), self.stall_max).await
     }
-    /// This is also how the node notices that the client has left.
+    /// Sends a keep-alive frame when one is due. This is also how the node notices that the client has left.
     async fn keep_alive(&mut self) -> io::Result<()> {
         if env::since(self.last_sent) < ALIVE_EVERY { Ok(()) } else { self.send(Frame::Alive).await }
     }
@@ -290,14 +296,14 @@ impl Output<'_> {
     }
 }
 
-/// Submits the marker. If that does not start the capture, it fails the capture.
+/// Submits the marker, and then fails the capture if the marker has not started it.
 async fn trigger(caller: Caller, captures: Captures, group: GroupId, marker: Marker, is_ordered: bool) {
     let why = submit(&caller, Target::Group { id: group, is_ordered }, marker).await.err();
     let why = why.map_or(NO_DATA.into(), |why| format!("the group {why}"));
     captures.give_up(marker.hash(), why);
 }
 
-/// The error completes a sentence about the group.
+/// Submits the marker, with retries. The error text completes a sentence that begins with "the group".
 async fn submit(caller: &Caller, target: Target, marker: Marker) -> Result<(), &'static str> {
     let until = env::now() + SUBMIT_FOR;
     loop {

@@ -1,4 +1,4 @@
-//! What `bench`, `ctl profile` and `ctl debug-bundle` ask a node about its process and its host.
+//! The routes through which `bench`, `ctl profile` and `ctl debug-bundle` query a node's process and host.
 
 use quorate_core::base::lock;
 use quorate_replica::context::Context;
@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
 const PROFILE_MS_MAX: u64 = 300_000;
-/// A sample has the events of this time, and so overlaps with the one before.
+/// A sample includes the events of this past period, so it overlaps with the previous sample.
 const EVENTS_WITHIN: Duration = Duration::from_secs(10);
 
 /// The metrics of the process, and of the file system of this data directory.

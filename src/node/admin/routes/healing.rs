@@ -1,4 +1,6 @@
-//! The routes under `/healing`. The operator shows the state, sets the mode and registers spares. The controller uses the others.
+//! The routes under `/healing`. The operator shows the state, sets the mode and registers spares. The healing
+//! controller uses the other routes. The healing state is stored in the *register*, a compare-and-set value
+//! in group 1.
 
 use super::{approvals, error};
 use quorate_control::audit::trail::Trail;
@@ -22,11 +24,12 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 const SPARES_MAX: usize = 16;
-/// A change of the register is tried this often while others change it too.
+/// The most attempts at a compare-and-set of the register.
 const ATTEMPTS_MAX: usize = 8;
 /// A linearizable read that takes this long is slow. An asynchronous protocol takes longer when nothing is wrong, and is not probed.
 const SLOW_AFTER: Duration = Duration::from_millis(500);
-/// How long a drain waits for each of its two ways to the register.
+/// How long a drain waits to write the register directly, and then how long it waits to write it through
+/// other members.
 const RECORD_WITHIN: Duration = Duration::from_millis(1500);
 
 pub(super) type Answer = Result<Value, Response>;
@@ -192,7 +195,8 @@ async fn write_drained(
     update(context, access, change).await
 }
 
-/// Records this node's drain in group 1, so that any controller knows of it while the node is away. Returns false if one may not.
+/// Records this node's drain in group 1, so that any controller knows of it while the node is away. Returns
+/// false if that may have failed.
 pub(super) async fn record_drain(context: &Context, is_drained: bool) -> bool {
     let Some(access) = context.probe.groups() else { return false };
     let (id, current) = (access.directory.config().member_id(), access.directory.membership().latest());
@@ -238,7 +242,8 @@ async fn add_spare(context: &Context, access: &GroupAccess, request: &Request) -
     Ok(json!({ "spare": id.get() }))
 }
 
-/// Also deletes this node's shares for the spare, so it is sent to every node.
+/// Unregisters a spare. Also deletes this node's shares of the approvals for the spare, so the request is
+/// sent to every node.
 async fn remove_spare(context: &Context, access: &GroupAccess, request: &Request) -> Answer {
     let id = request.parameter("id").and_then(|id| id.parse::<u32>().ok());
     let id = id.ok_or_else(|| error(400, "`id` must be the id of a spare"))?;

@@ -17,7 +17,7 @@ use quorate_replica::sync::env;
 use quorate_runtime::http::message::{Request, Response};
 use serde_json::{Value, json};
 
-/// Who is in the group: once for people, and once as the bytes that replicas agree on.
+/// `GET /members`: the membership, both as readable fields and in the encoding that replicas agree on.
 /// `?catalog` adds this node's catalog, and `?stored` the epoch in its file `members`.
 pub fn show(context: &Context, request: &Request) -> Response {
     let (current, facts) = (context.membership.latest(), context.status.facts());
@@ -68,7 +68,8 @@ pub fn show(context: &Context, request: &Request) -> Response {
     Response::json(200, &answer)
 }
 
-/// How the members came about, as far as this node can show it. Whoever knows the first members need not believe it.
+/// `GET /charters`: the epoch certificates that this node holds. A client that knows the first membership can
+/// verify them without trusting this node.
 pub(in crate::admin) fn certificates(context: &Context) -> Response {
     let (current, facts) = (context.membership.latest(), context.status.facts());
     let certificates = current.certificates.iter().map(|certificate| to_hex(certificate.body().bytes()));
@@ -76,7 +77,7 @@ pub(in crate::admin) fn certificates(context: &Context) -> Response {
     Response::json(200, &json!({ "node": facts.node, "cluster": facts.cluster, "charters": certificates }))
 }
 
-/// Hands an operator's amendment to the replica.
+/// `POST /members`: passes an operator's reconfiguration request to the replica.
 pub(in crate::admin) async fn submit(context: &Context, request: &Request) -> Response {
     if let Err(refusal) = super::groups::check_members(context, request) {
         return refusal;
@@ -96,7 +97,8 @@ pub(in crate::admin) async fn submit(context: &Context, request: &Request) -> Re
     }
 }
 
-/// `POST /members?notice`: a committed membership, which the node takes as it would from a peer.
+/// `POST /members?notice`: passes a committed membership to the replica, which handles it as if a peer had
+/// sent it.
 fn notice(context: &Context, body: &[u8]) -> Response {
     let directory = context.probe.groups().map(|access| &access.directory).filter(|it| it.has_learners());
     match directory.zip(Notice::decode(body)) {
@@ -108,7 +110,7 @@ fn notice(context: &Context, body: &[u8]) -> Response {
     }
 }
 
-/// One step of a change by joint consensus. Status 503 says that it may succeed shortly.
+/// Submits one step of a change by joint consensus. Status 503 means that a retry may succeed.
 async fn reconfigure(context: &Context, batch: Batch, is_dry_run: bool) -> Response {
     let epoch = batch.origin.boot;
     let question = |give: Give<_>| Question::Reconfigure {
@@ -128,7 +130,8 @@ async fn reconfigure(context: &Context, batch: Batch, is_dry_run: bool) -> Respo
     }
 }
 
-/// `GET /members/progress`: the members according to this node's replica of group 1, and at the leader how far each is.
+/// `GET /members/progress`: the members according to this node's replica of group 1. The leader adds each
+/// follower's replication progress.
 pub(in crate::admin) async fn progress(context: &Context) -> Response {
     let question = |give: Give<_>| Question::Members(Box::new(|observed| give.give(observed)));
     let observed = match query(context, 0, question).await {
@@ -197,7 +200,7 @@ async fn query<T>(
     answer.flatten().ok_or_else(|| error(503, "the data plane did not answer in time; try again"))
 }
 
-/// Makes this node's next keys, and tells their public halves.
+/// Generates this node's next keys, and returns their public halves.
 pub(in crate::admin) fn make_keys(context: &Context) -> Response {
     match context.keys.next() {
         Ok((key, signing)) => {

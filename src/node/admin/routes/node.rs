@@ -33,7 +33,8 @@ pub(super) fn metrics(context: &Context) -> Response {
     Response { status: 200, content_type: "text/plain; version=0.0.4; charset=utf-8", body }
 }
 
-/// Only whether the event loops turn: a supervisor restarts by this answer, and a restart cures neither a lost quorum nor a lag.
+/// `GET /livez` checks only that the event loops run. A supervisor restarts the node if it fails, and a
+/// restart cures neither a lost quorum nor a lag.
 pub(super) fn live(status: &Status) -> Response {
     let stalled = status.stalled();
     if stalled.is_empty() {
@@ -59,7 +60,7 @@ pub(super) async fn ready(context: &Context, request: &Request) -> Response {
         let read = match checks[0].1 {
             // Without a leader the read would only wait for its time-out.
             Err(_) => Err("not tried without a leader".to_string()),
-            // Without a leader check, this is the only one that shows a missing quorum.
+            // A leaderless protocol has no leader check, so only this read shows a missing quorum.
             Ok(_) if facts.is_leaderless() => context
                 .ask(Ask::LinearizableRead)
                 .await
@@ -87,7 +88,7 @@ pub(super) async fn ready(context: &Context, request: &Request) -> Response {
     }
     checks.extend(store(context).into_iter().chain(client_port(context)));
     let ready = checks.iter().all(|(_, outcome)| outcome.is_ok());
-    // It explains a failed check. On its own it could be out of date.
+    // The network split is only shown to explain a failed check. On its own it could be out of date.
     let cut_off = facts.partition.as_ref().and_then(|view| view.cut_off()).filter(|_| !ready);
     checks.extend(cut_off.map(|why| ("quorum", Err(why))));
     let mut body = String::new();
@@ -107,7 +108,7 @@ pub(super) async fn ready(context: &Context, request: &Request) -> Response {
 
 type Check = (&'static str, Result<String, String>);
 
-/// It is listed only when it fails.
+/// Checks for stalled stores. This check is listed only when it fails.
 fn store(context: &Context) -> Option<Check> {
     let groups = context.probe.groups()?.directory.latest();
     let hosted = groups.all.values().filter(|group| group.is_member);
@@ -116,7 +117,7 @@ fn store(context: &Context) -> Option<Check> {
     Some(("store", Err(if others == 0 { first } else { format!("{first} ({others} more groups wait)") })))
 }
 
-/// It is listed only when it fails.
+/// Checks that the client port is open. This check is listed only when it fails.
 fn client_port(context: &Context) -> Option<Check> {
     let front_ends = &context.probe.groups()?.directory.routes().latest().front_ends;
     let why = match (front_ends.is_removed(), front_ends.is_closed()) {
@@ -145,7 +146,8 @@ fn applied(facts: &Facts, lag_max: u64) -> Check {
     ("applied", if lag <= lag_max { Ok(fact) } else { Err(format!("{fact}, allowed lag {lag_max}")) })
 }
 
-/// A load balancer must still pass deletions to a cluster whose disks are all full.
+/// Checks the disk. It passes if the cluster's disks are all full, because a load balancer must still forward
+/// deletions then.
 fn disk(context: &Context, facts: &Facts) -> Check {
     let is_shared = || context.probe.groups().is_some_and(|access| access.directory.shares_full_disk());
     let outcome = |why| if is_shared() { Ok(why) } else { Err(why) };
@@ -172,7 +174,7 @@ pub(super) fn chosen_group(context: &Context, request: &Request) -> Result<Optio
     }
 }
 
-/// What `/statusz` prints: the facts, and what only this plane knows.
+/// `GET /statusz`: the published status, and the fields that only the admin thread knows.
 pub(super) fn status(context: &Context, request: &Request) -> Response {
     let status = &*context.status;
     let mut value = json!(match chosen_group(context, request) {
@@ -189,7 +191,8 @@ pub(super) fn status(context: &Context, request: &Request) -> Response {
     Response::json(200, &value)
 }
 
-/// What `quorate ctl evidence` reads: each proof as hexadecimal digits, so that it can be kept and checked elsewhere.
+/// `GET /evidence`, for `quorate ctl evidence`. Each proof is in hexadecimal, so that it can be saved and
+/// verified elsewhere.
 pub(super) fn evidence(status: &Status) -> Value {
     let one = |(fault, proof): (ProvenFault, Bytes)| json!({ "node": fault.node, "kind": fault.kind, "proof": to_hex(&proof) });
     json!({ "node": status.facts().node, "evidence": status.proofs().into_iter().map(one).collect::<Vec<_>>() })

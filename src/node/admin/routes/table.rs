@@ -16,13 +16,13 @@ use std::pin::Pin;
 /// Who may call a route.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(in crate::admin) enum Right {
-    /// Load balancers and supervisors have no token.
+    /// No token is needed, because load balancers and supervisors have none.
     Anyone,
-    /// Either token, unless `admin.open_reads` is set.
+    /// The read-only token or the admin token. With `admin.open_reads`, none is needed.
     Reader,
     /// The admin token, which nodes hold too. In a zero-trust cluster the route changes only what the operator or a former node has signed.
     Signed,
-    /// Like `Admin`, and any member over its peer link.
+    /// Like `Admin`, but any member may also call the route over its peer link.
     Peer,
     /// The admin token, or in a zero-trust cluster the operator's.
     Admin,

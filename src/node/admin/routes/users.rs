@@ -37,7 +37,7 @@ pub(in crate::admin) async fn exchange(context: &Context, request: &Request) -> 
         batch::write(&mut commands, Op::SetAcl, 0, [REPLACE, &request.body].into_iter());
         return change(access, commands).await.map(|()| Response::json(200, &json!({ "stored": true })));
     }
-    // A version is 0 or a time, so the reply has the table.
+    // A version is either 0 or a timestamp, so version 1 never matches and the reply includes the table.
     batch::write(&mut commands, Op::Users, 0, [&1_u64.to_le_bytes()[..]].into_iter());
     let users = read::bulk(&call(access, commands, false).await?).map(to_hex);
     let register = Trail(access)

@@ -1,4 +1,5 @@
-//! What happens before any agent runs: who this node is, what it had stored.
+//! Recovery, which runs before the agents start: determines the node's identity and incarnation, and reads
+//! its stored state.
 
 mod shard;
 
@@ -16,37 +17,37 @@ use quorate_runtime::log::Identity;
 use quorate_runtime::log::superblock::Superblock;
 use std::collections::BTreeMap;
 
-/// Sees each record that is read back from a log.
+/// A callback for each record that recovery reads from a log.
 pub(crate) type RecordObserver = Box<dyn FnMut(&Record) + Send>;
 
-/// Who this node is, before anything else of it is known.
+/// The node's identity, and the state that the recovery of its shards shares.
 pub struct Known {
     superblock: Superblock,
     identity: Identity,
     /// The origin of the batches that this incarnation creates.
     pub origin: Origin,
-    /// With which members it begins, last, and how they came about.
+    /// The known epoch certificates. The last one has the membership with which the node starts.
     certificates: Vec<EpochCertificate>,
     begun: Instant,
     /// The oldest snapshot to keep, for each group of the shards that were recovered so far.
     oldest_snapshots: BTreeMap<GroupId, Option<Slot>>,
     pub(crate) observer: Option<RecordObserver>,
-    /// Damage is repaired, and no reason to refuse the start.
+    /// Whether recovery repairs damage instead of refusing to start.
     pub(crate) repairs: bool,
 }
 
 impl Known {
-    /// For a node that can start again by itself, and so repairs its files.
+    /// Enables repairs, for a node that can restart by itself.
     pub fn set_repairs(&mut self, repairs: bool) {
         self.repairs = repairs;
     }
-    /// With which members it begins.
+    /// The certificate of the membership with which the node starts.
     pub fn certificate(&self) -> &EpochCertificate {
         self.certificates.last().expect("one at least")
     }
 }
 
-/// Looks whose data these are, and begins a new life. Blocks.
+/// Checks that the data directory belongs to this node, and begins a new incarnation. Blocks.
 pub(crate) fn identify(config: &Resolved, driver: &mut dyn Driver) -> Result<Known, RunError> {
     identify_with(config, driver, SystemEntropy.seed())
 }

@@ -1,4 +1,8 @@
-//! Recovers one shard: replays its log into a core for each of its groups, and loads their snapshots.
+//! Recovers one shard: replays its log into a protocol core for each of its groups, and loads their
+//! snapshots.
+//!
+//! An *era* is the period in which a group runs one protocol. In the log, a group's id is tagged with its
+//! era.
 
 use super::Known;
 use quorate_catalog::switch::{ready_marker, tagged, untagged};
@@ -54,7 +58,7 @@ pub struct Rest {
     pub superblock: Superblock,
     /// The node's starts, and where each ended in this shard's log.
     pub history: History,
-    /// By rising group.
+    /// Sorted by group id.
     pub replicas: Vec<Recovered>,
     pub logged: Logged,
 }
@@ -67,7 +71,7 @@ pub struct Recovered {
 }
 
 impl BootedShard {
-    /// The recovered cores, by rising group.
+    /// The recovered protocol cores, sorted by group id.
     pub(crate) fn engines(&self) -> impl Iterator<Item = (GroupId, &Engine)> {
         self.rest.replicas.iter().map(|replica| (replica.group, &replica.engine))
     }
@@ -119,7 +123,8 @@ pub fn boot_shard(
     let Loader { snapshots, passed_over, mut logged, now, .. } = loader;
     let is_here = |group: &GroupId| directory.shard_of(*group) == shard;
     replay.dropped.extend(replay.recoveries.into_keys().chain(replay.passed));
-    // The agent drops a group that has left under its own id. The logs of all other eras go here.
+    // The replica agent drops a departed group's log under the untagged id. The logs of all other eras are
+    // dropped here.
     let is_old_era = |id: &&GroupId| untagged(**id) != **id || !groups.has_left(**id);
     logged.owed.extend(replay.dropped.iter().filter(is_old_era).map(|id| Record::Drop { group: *id }));
     let known_here = replay.dropped.into_iter().map(untagged).chain(found.into_keys().filter(is_here));
@@ -138,7 +143,7 @@ pub fn boot_shard(
     Ok(BootedShard { rest, origin: known.origin, log, snapshots, passed_over, took: now.since(known.begun) })
 }
 
-/// Deletes the snapshots of a group that `snapshots::discard` has marked, and returns whether it has.
+/// Deletes a group's snapshots if `snapshots::discard` has marked them. Returns whether they were marked.
 fn discard(directory: &std::path::Path, group: GroupId, found: &mut Vec<Found>) -> std::io::Result<bool> {
     let mark = Mark::Discard.path_of(directory, group);
     if !fs::exists(&mark) {
@@ -165,7 +170,8 @@ fn log_id(group: &Group) -> GroupId {
     tagged(group.id, group.class.era.number)
 }
 
-/// A Raft core starts compacted up to its snapshot, and logs that only with its next one.
+/// Trims the log up to the snapshot. A Raft core starts compacted up to its snapshot, but records that in the
+/// log only with its next snapshot.
 fn drop_covered_log(group: &Group, engine: &mut Engine, snapshot: Slot) {
     let trim_to = snapshot.next();
     engine.trim_log(trim_to);
@@ -176,7 +182,7 @@ fn begin_recovery(group: &Group) -> Recovery {
     Recovery::new(group.class.protocol, group.protocol_settings())
 }
 
-/// By the ids of the log, which have the tags of their eras.
+/// The recovery of each group and era, by its era-tagged id.
 type Recoveries = SortedMap<GroupId, Result<Recovery, RunError>>;
 
 /// The state of a replay.
@@ -194,7 +200,7 @@ struct Replay<'a> {
     passed: SortedSet<GroupId>,
 }
 
-/// Replays the log, and if it is damaged, once more after its mirror has been put back.
+/// Replays the log. If it is damaged, restores it from its mirror and replays it once more.
 fn replay_or_restore<'a>(
     known: &mut Known,
     directory: &'a Directory,
@@ -208,7 +214,8 @@ fn replay_or_restore<'a>(
     let (options, mut restored) = (log_options(known, directory, shard), Ok(Vec::new()));
     if has_peers(known, directory) {
         driver.with_files(&mut || {
-            // Otherwise the node could deny a vote or an entry that the mirror had not got yet.
+            // If the log's end is unknown, restoring could make the node forget a vote or an entry that had
+            // not reached the mirror yet.
             if !log::has_unknown_end(&options) {
                 restored = log::restore_headers(&options);
             }
@@ -241,7 +248,7 @@ fn is_damage(error: &LogError) -> bool {
 fn log_options(known: &Known, directory: &Directory, shard: u8) -> log::Options {
     let (config, sizes, superblock) = (directory.config(), directory.sizes(), &known.superblock);
     let path = log::directory(&config.node.dir, shard.into());
-    // An added shard may begin its log for as long as it has no groups.
+    // The log of an added shard may still be created as long as the shard has no groups.
     let is_established = superblock.established && directory.shards_used().is_ok_and(|used| shard < used);
     let mut options = log::Options::usual(path, known.identity, superblock.generation, is_established);
     options.shard = shard.into();
@@ -297,8 +304,9 @@ impl Replay<'_> {
         }
     }
 
-    /// The metadata of a record counts even without its body, as the ballot of an accepted value does. But a Byzantine-tolerant core
-    /// would sign the digest of the wrong body. Either way the core runs only if the record is superseded or a snapshot covers it.
+    /// Whether a record with a damaged body is replayed. Its metadata matters even without the body, as the
+    /// ballot of an accepted Paxos value does. But a Byzantine-tolerant core would sign the digest of the
+    /// wrong body. Either way the core runs only if the record is superseded or a snapshot covers it.
     fn takes_damaged(&self, stored: &Stored) -> bool {
         let group = self.groups.all.get(&untagged(stored.group));
         let era =
@@ -354,7 +362,7 @@ impl Replay<'_> {
 struct Loader<'a> {
     directory: &'a Directory,
     log: &'a Log,
-    /// By the ids of the log.
+    /// The damaged record bodies, by era-tagged group id.
     missing: SortedMap<GroupId, Vec<MissingBody>>,
     values: Option<ValueFiles>,
     known: &'a Known,
@@ -365,7 +373,7 @@ struct Loader<'a> {
     snapshots: Vec<(SnapshotId, PathBuf)>,
     passed_over: Vec<String>,
     logged: Logged,
-    /// Of the group that is being loaded.
+    /// Whether the snapshots of the group that is being loaded were discarded.
     is_discarded: bool,
 }
 
@@ -506,7 +514,7 @@ impl<'a> Loader<'a> {
         Ok(recovery)
     }
 
-    /// The slot of a snapshot that would fill the hole, if peers can be asked for one.
+    /// Returns the slot of a snapshot that would fill a gap in the log, if peers can be asked for one.
     fn slot_to_fill(
         &self,
         hole: RecoveryError,
@@ -519,14 +527,14 @@ impl<'a> Loader<'a> {
             _ => return Err(hole.into()),
         };
         match passed_over.iter().position(|it| !self.has_peers() || it.damage().is_none()) {
-            // The snapshot that would have filled the hole is the better error.
+            // The error of the unusable snapshot that would have filled the gap is more informative.
             Some(at) => Err(passed_over.remove(at).error()),
             None if self.has_peers() && snapshot.slot < slot => Ok(slot),
             None => Err(hole.into()),
         }
     }
 
-    /// The replica lacks these bodies, or else a snapshot of `slot`.
+    /// Suspends a replica until it is repaired. It lacks these bodies, or else a snapshot of `slot`.
     fn suspend(
         &self,
         group: &Group,
@@ -567,7 +575,7 @@ impl<'a> Loader<'a> {
         Ok(())
     }
 
-    /// Begins the log of an era whose first snapshot is all that a crash has left.
+    /// Begins the log of an era, after a crash that has left only the era's first snapshot.
     fn seed(&mut self, group: &Group, snapshot: SnapshotId, store: &mut Store) -> Result<Recovery, RunError> {
         let mut recovery = begin_recovery(group);
         for record in era_records(group.class.protocol, snapshot, store.digest()) {

@@ -1,4 +1,5 @@
-//! A shard's agents in the order of their roles: those that every node has, around those of its [`Application`].
+//! Lists a shard's agents in the order of their roles: those that every node has, and those of its
+//! [`Application`].
 
 use quorate_replica::agent::NodeAgent;
 use quorate_replica::apply::StoreAgent;
@@ -12,7 +13,7 @@ use quorate_runtime::net::rx::Rx;
 use quorate_runtime::net::rx::{Redirect, RefusalNotice};
 use quorate_runtime::net::tx::Tx;
 
-/// What differs between a Redis node and an embedded one.
+/// The agents and hooks that differ between a Redis node and an embedded one.
 pub struct Application {
     pub store: Box<dyn NodeAgent>,
     /// `None` if the agent is not needed, or runs already.

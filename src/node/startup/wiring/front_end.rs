@@ -1,4 +1,5 @@
-//! The agents of the client port. They start before the node has read its state back, and tell clients that it is loading.
+//! Creates the agents of the client port. They start before recovery has finished, and tell clients that the
+//! node is loading.
 
 use super::Ending;
 use super::ports::{self, PeerPort};
@@ -25,13 +26,14 @@ use quorate_runtime::io::port::SharedPort;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A shard whose state is not read yet: the agents of its client port, and the far ends of their rings.
+/// A shard that is not recovered yet: the agents of its client port, and the other ends of their rings.
 pub struct Begun {
-    /// `take` and `reply`, which need nothing that is stored. The caller may take them out and run them ahead of the others.
+    /// The agents `take` and `reply`, which need no stored state. The caller may take them out and start them
+    /// early.
     pub clients: Option<[Box<dyn NodeAgent>; 2]>,
-    /// The same for its further front ends.
+    /// The same agents for each further front end of the shard.
     pub(crate) more_clients: Vec<[Box<dyn NodeAgent>; 2]>,
-    /// The numbers of an orderly end. All shards of a node share `drain` and `clients`.
+    /// All shards of a node share `drain` and `clients`.
     pub ending: Ending,
     pub(super) directory: Directory,
     pub(super) caller: Caller,
@@ -41,7 +43,8 @@ pub struct Begun {
     pub(super) peer_port: Option<PeerPort>,
     pub(super) view: View,
     pub(super) peer_counters: BTreeMap<NodeId, PeerCounters>,
-    /// On shard 0 these are the numbers of group 1. On the others they hold only what concerns the shard as a whole.
+    /// On shard 0 these are the counters of group 1. On the other shards they hold only values that concern
+    /// the whole shard.
     pub(super) status: ReplicaStatus,
     pub(super) store_status: StoreStatus,
 }
@@ -68,7 +71,8 @@ impl Begun {
     }
 }
 
-/// Begins every shard of a node. `directory` must have been made for `placement`, and `doorbell` wakes a thread of a shard.
+/// Creates the front ends of every shard. `directory` must have been made for `placement`, and `doorbell`
+/// wakes a thread of a shard.
 pub fn begin(
     directory: &Directory,
     origin: Origin,
@@ -138,7 +142,7 @@ fn client_rings(capacity: usize) -> (ShardEnds, ClientEnds) {
     (shard_ends, ClientEnds { requests: requests.0, answers: answers.1, refusals: refusals.1 })
 }
 
-/// What one front end has for itself.
+/// The resources that belong to one front end.
 struct FrontEnd {
     number: u8,
     halves: (Dispatcher, Collector),
@@ -146,7 +150,8 @@ struct FrontEnd {
 }
 
 impl FrontEnd {
-    /// `ends` lead to the replica and the store if the shard's side of the exchange runs inside this front end, and nowhere otherwise.
+    /// Creates `take` and `reply`. `ends` connect to the replica and the store if the shard's side of the
+    /// exchange runs inside this front end, and are unconnected otherwise.
     fn agents(self, directory: &Directory, view: &View, ends: ClientEnds) -> [Box<dyn NodeAgent>; 2] {
         let ((plans, planned), settled) = (ring(directory.sizes().ring_values), Settled::default());
         let ports = TakePorts { plans, requests: ends.requests, settled: settled.clone() };
@@ -168,7 +173,7 @@ pub fn passwordless(config: &Resolved, listen: &str) -> Passwordless {
     }
 }
 
-/// What the client port may use.
+/// The front end's options and limits.
 pub fn client_options(config: &Resolved) -> quorate_front::Options {
     let client = &config.client;
     let command_bytes_max = client.bulk_bytes_max + STAGED_COMMAND_BYTES_MAX;
@@ -197,7 +202,7 @@ pub fn client_options(config: &Resolved) -> quorate_front::Options {
     }
 }
 
-/// What clients are told of this node and of group 1.
+/// The information about this node and group 1 that clients can query.
 fn client_view(directory: &Directory, origin: Origin, ending: &Ending) -> View {
     let (config, first) = (directory.config(), directory.latest().first().clone());
     let GroupView { leader, replicas, extent, memory_max, level, keys, expiring, loaded, .. } =

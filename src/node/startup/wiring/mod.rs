@@ -1,11 +1,12 @@
-//! The rings and numbers between the agents of a node: the only place where roles meet.
+//! Creates a node's agents, and connects them with rings and shared counters. Agents are connected nowhere
+//! else.
 //!
 //! ```text
 //!  peers   -> rx -> open -\                          rings: bounded, one producer, one consumer, all downstream
 //!                          > replica -> seal -> tx -> peers
-//!  clients -> take -------/    |   \-> log           back: numbers only
+//!  clients -> take -------/    |   \-> log           upstream: shared counters only
 //!               \              v
-//!                \-> reply <- store <-> keeper (service plane)
+//!                \-> reply <- store <-> snapshot manager (admin thread)
 //! ```
 
 mod agents;
@@ -68,40 +69,39 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A link over which nothing was said for this long says that this node lives. Replicas of PBFT tell each other where they stand once a
-/// second, which does as well.
+/// A link that is idle for this long sends a keep-alive. PBFT replicas exchange their status once a second,
+/// which makes keep-alives unnecessary.
 const KEEP_ALIVE: Duration = Duration::from_millis(1100);
-/// A peer that hears nothing for this many keep-alives gives the link up.
+/// A peer closes the link after this many keep-alive intervals without any message.
 const SILENT_KEEP_ALIVES: u32 = 3;
-/// A handshake takes a few round trips; this is for a machine that is very busy.
+/// The timeout of a handshake. It takes only a few round trips, but the machine may be very busy.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
-/// How long one send may take before its link is given up.
+/// How long one send may take before its link is closed.
 pub(crate) const SEND_STALL_MAX: Duration = Duration::from_secs(5);
 
-/// A shard's agents, and what others hold of them.
+/// A shard's agents, and the handles through which the rest of the node reaches them.
 pub struct Wired {
     /// One for each role of each thread, except those that run already.
     pub agents: Vec<(Role, Box<dyn NodeAgent>)>,
-    /// The agents that connect a role's several threads. There are none unless the shard was begun with a placement.
+    /// The agents that connect the several threads of one role. There are none unless the shard's placement
+    /// needs them.
     pub helpers: Vec<Helper>,
     pub(crate) crossings: Vec<CrossThreadRing>,
-    /// For the keeper of snapshots.
+    /// The snapshot manager's ends of its rings.
     pub manager_ports: snapshots::Ports,
     /// Lets the admin thread send requests to the data plane.
     pub probe: Arc<DataPlaneProbe>,
-    /// Who is in the group, as the replica says.
+    /// The current membership, as the replica publishes it.
     pub membership: SharedMembership,
     /// Makes this node's next keys.
     pub keys: Maker,
-    /// What the core of the replica shows operators.
+    /// Reports the replica's status to operators.
     pub reporter: ReplicaReporter,
-    /// What the store has applied, and the digest that it made of it.
+    /// The store's progress and digest.
     pub store: StoreStatus,
-    /// What the core of the network shows operators.
+    /// Events about peer links that went up or down.
     pub links: Consumer<LinkEvent>,
-    /// The numbers of an orderly end.
     pub ending: Ending,
-    /// What is known of each peer.
     pub peers: BTreeMap<NodeId, PeerCounters>,
     pub(crate) levels: Levels,
     /// The node's groups.
@@ -110,32 +110,33 @@ pub struct Wired {
     pub caller: Caller,
 }
 
-/// The numbers of an orderly end.
+/// The shared counters that coordinate a graceful shutdown.
 #[derive(Clone, Default)]
 pub struct Ending {
-    /// Set to 1: nothing more is taken in, leadership is handed over, everything pending is answered.
+    /// Set to 1 to drain: the node accepts no new requests, hands over leadership, and answers everything
+    /// pending.
     pub drain: SharedCounter,
-    /// 1 when the replica has nothing to do any more.
+    /// 1 once the replica has no work left.
     pub replica: SharedCounter,
-    /// 1 when every client is answered.
+    /// 1 once every client has its replies.
     pub clients: SharedCounter,
 }
 
-/// What wakes each role's core.
+/// Returns the doorbell that wakes the thread of a role.
 pub type Doorbells<'a> = &'a dyn Fn(Role) -> Arc<dyn Doorbell>;
 
-/// What agents need of the world around them.
+/// The environment that the agents need.
 pub struct AgentEnv<'a> {
-    /// What wakes the agents.
     pub doorbells: Doorbells<'a>,
-    /// What wakes the keeper of snapshots.
+    /// Wakes the snapshot manager.
     pub manager_bell: Arc<dyn Doorbell>,
     /// The source of randomness for handshakes.
     pub entropy: Box<dyn Entropy>,
-    /// What this node says instead of what its replica wants to, where a test makes it lie, and which of it now (`attacker::watch`); or, where
-    /// it is correct and simulated, who overhears it.
+    /// For a node that a test makes Byzantine: the attackers that replace its replica's messages, and the
+    /// number of the current attack (`byzantine::watch`). For a correct simulated node: the attackers that
+    /// eavesdrop on it.
     pub attackers: Option<(Vec<Coalition>, SharedCounter)>,
-    /// Whether signatures are checked where frames are opened, before the replica sees them.
+    /// Whether the `open` agents verify signatures, before the replica sees the messages.
     pub verifies_ahead: bool,
 }
 
@@ -310,7 +311,8 @@ fn make_shard(
     (shard, stores)
 }
 
-/// What a member tells its peers of its own state, and checks their memory of it against.
+/// Builds the state that a member reports to its peers. What they remember of the member is checked against
+/// it, to detect a rollback.
 fn own_state(
     config: &Resolved,
     superblock: &Superblock,
@@ -329,8 +331,8 @@ fn own_state(
     (continuity, Monitor::new(config.node.id, levels, log.position.clone(), config.group.clock_skew_max))
 }
 
-/// With `apart`, which says that `open` is not on the replica's thread, each also verifies signatures, and the last runs the cores'
-/// expensive computations.
+/// Creates the `open` agents. `apart` is set if they are not on the replica's thread. Each then also verifies
+/// signatures, and the last one runs the protocol cores' expensive computations.
 fn make_open(
     ends: Vec<(Consumer<Incoming>, Producer<Opened>)>,
     peer_counters: &BTreeMap<NodeId, PeerCounters>,
@@ -381,7 +383,7 @@ pub(crate) fn make_seal(
     Seal::new(settings, outgoing, links, out, peer_counters.clone()).renewing(renewal)
 }
 
-/// As what a node, or a native client, shakes hands.
+/// The keys and the incarnation with which a node or a native client performs handshakes.
 pub(crate) struct Identified {
     pub secrets: Secrets,
     pub origin: Origin,
@@ -398,7 +400,7 @@ fn subscriptions(
     Some(Subscriptions::new(hub, links.clone(), doorbells(Role::Replica)))
 }
 
-/// The numbers that flow back to the replica.
+/// Collects the shared counters that flow back to the replica.
 fn observed(
     is_volatile: bool,
     durable: &SharedCounter,
@@ -424,7 +426,7 @@ fn observed(
     }
 }
 
-/// A node's links, which follow the members of its group, and what makes the keys that it shows there.
+/// Creates a node's `rx` agent, whose links follow the membership, and the generator of the node's next keys.
 fn make_links(
     directory: &Directory,
     identified: Identified,
@@ -445,7 +447,7 @@ fn make_links(
     (rx.following(following).following_moves(moves).distrusting(has_byzantine_group), maker)
 }
 
-/// A native client only dials, and knows members only.
+/// Creates the `rx` agent. A native client does not listen, and connects only to members.
 pub(crate) fn make_rx(
     config: &Resolved,
     Identified { secrets, origin, entropy }: Identified,

@@ -1,4 +1,4 @@
-//! The client address and the peer address, which the shards of a node share.
+//! Shares the client address and the peer address among the shards of a node.
 
 use quorate_runtime::io::driver::Doorbell;
 use quorate_runtime::io::port::SharedPort;
@@ -18,7 +18,7 @@ struct LateDoorbell(OnceLock<Arc<dyn Doorbell>>);
 
 impl Doorbell for LateDoorbell {
     fn ring(&self) {
-        // A receiver that is not wired yet looks at the port in its first turn.
+        // An `rx` agent that is not wired yet checks the port in its first turn.
         if let Some(doorbell) = self.0.get() {
             doorbell.ring();
         }
@@ -33,7 +33,8 @@ impl PeerPort {
     }
 }
 
-/// Each front end's end of the client address; `None` for an only one. `front_ends` wakes each.
+/// Returns each front end's end of the client address, or `None` if there is only one front end. `front_ends`
+/// has their doorbells.
 pub(super) fn for_clients(front_ends: &[Arc<dyn Doorbell>]) -> Vec<Option<SharedPort>> {
     if front_ends.len() == 1 {
         vec![None]
@@ -42,7 +43,7 @@ pub(super) fn for_clients(front_ends: &[Arc<dyn Doorbell>]) -> Vec<Option<Shared
     }
 }
 
-/// Each shard's end of the peer address; `None` for an only shard.
+/// Returns each shard's end of the peer address, or `None` if there is only one shard.
 pub(super) fn for_peers(count: usize) -> Vec<Option<PeerPort>> {
     if count == 1 {
         return vec![None];

@@ -1,7 +1,8 @@
-//! [`Relay`]: divides a ring's values among the threads that authenticate, by peer, or joins theirs again.
+//! [`Relay`] splits one ring into several by peer, one for each thread that authenticates frames, or merges
+//! their rings into one.
 //!
-//! It runs on the thread of the agent at the single ring's other end, which so need not know how many there are. The values of one peer
-//! keep their order.
+//! It runs on the thread of the agent at the other end of the single ring, so that agent need not know how
+//! many threads there are. The values of one peer keep their order.
 
 use quorate_core::base::ring::{Consumer, Load, Producer};
 use quorate_core::base::{Instant, NodeId};
@@ -9,8 +10,9 @@ use quorate_runtime::io::agent::FULL_PAUSE;
 use quorate_runtime::io::{Agent, Driver};
 use quorate_runtime::meter::{Metered, Report};
 
-/// The writers of these rings limit the bytes that they have in them. A relay adds little to that: it keeps at most this many bytes in
-/// a ring that it divides into, and this many values in one that it joins into.
+/// The writers of these rings limit their bytes in flight, and a relay should add little to that. It keeps at
+/// most this many bytes in each output ring when it splits, and at most `JOINED_MAX` values in the output
+/// ring when it merges.
 const DIVIDED_BYTES_MAX: usize = 1 << 20;
 const JOINED_MAX: usize = 64;
 

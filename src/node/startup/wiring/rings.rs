@@ -73,7 +73,7 @@ impl Rings {
             fetches: ring(disk_requests_max),
             fetched: ring(disk_requests_max),
             decided: ring(ring_values),
-            // Each value that waits to be applied may be one after which a digest is asked for.
+            // Each entry that waits to be applied may be followed by a request for a digest.
             feedback: ring(ring_values),
             store_outgoing: ring(ring_values),
             store_keeps: ring(few),
@@ -96,7 +96,8 @@ impl Rings {
         (self, interceptor)
     }
 
-    /// Notes the rings between roles that have one agent each. The log wakes the replica itself.
+    /// Registers the rings between roles that have one agent each, for wake-ups. The log wakes the replica
+    /// itself.
     fn note_crossings(&self, spread: &mut Spread) {
         spread.connect(Role::Replica, Role::Log, self.records.0.arrivals());
         spread.connect(Role::Replica, Role::Log, self.fetches.0.arrivals());
@@ -105,7 +106,7 @@ impl Rings {
         spread.connect(Role::Store, Role::Replica, self.feedback.0.arrivals());
     }
 
-    /// Hands out the ends. `bell` wakes the snapshot manager.
+    /// Distributes the ends of the rings to their agents. `bell` wakes the snapshot manager.
     pub fn connect(
         self,
         shard_ends: ShardEnds,

@@ -12,7 +12,6 @@ pub struct Helper {
     pub host: Role,
     /// Whether it feeds that role's agent, and so should run before it.
     pub runs_first: bool,
-    /// The agent.
     pub agent: Box<dyn NodeAgent>,
 }
 
@@ -43,7 +42,8 @@ impl Spread {
         self.helpers.push(Helper { host, runs_first, agent: Box::new(agent) });
     }
 
-    /// The reading ends for all agents of the role `to`, of a ring that the agent of `from` writes.
+    /// Splits a ring that the agent of `from` writes, and returns a reading end for each agent of the role
+    /// `to`.
     pub fn divide<T: Send + 'static>(
         &mut self,
         (from, to): (Role, Role),
@@ -63,7 +63,8 @@ impl Spread {
         ends
     }
 
-    /// The writing ends for all agents of the role `from`, of a ring that the agent of `to` reads.
+    /// Returns a writing end for each agent of the role `from`, all merged into a ring that the agent of `to`
+    /// reads.
     pub fn join<T: Send + 'static>(
         &mut self,
         (from, to): (Role, Role),

@@ -1,9 +1,11 @@
-//! Finds a log entry that ends the node at every start, and lets the operator skip it. `docs/operating/runbooks.md` has the runbook.
+//! Finds a log entry that crashes the node at every start, and lets the operator skip it.
+//! `docs/operating/runbooks.md` has the runbook.
 //!
-//! - `tracker` records the entry that a shard was applying when the process ended, in the file `crashes`.
-//! - The next start copies that entry to the directory `fatal-entries` before it applies it again. Protocols log entries in different
-//!   forms, and some only after they are applied, so the log cannot serve for that.
-//! - `skips`: the file `skipped-entries`, with the operator's decisions.
+//! - `tracker` records, in the file `crashes`, the entry that a shard was applying when the process died.
+//! - The next start copies that entry to the directory `fatal-entries` before applying it again. The log
+//!   cannot serve as that copy, because protocols log entries in different forms, and some only after
+//!   applying them.
+//! - `skips` handles the file `skipped-entries`, which holds the operator's decisions.
 
 mod skips;
 mod tracker;
@@ -21,8 +23,9 @@ use std::{fmt, str::FromStr};
 
 const COPIES: &str = "fatal-entries";
 
-/// Names an entry as `GROUP-SLOT-CHECKSUM`. The checksum of its body keeps a mistyped slot, or the different log of another replica of an
-/// eventual group, from losing an acknowledged write.
+/// Identifies an entry as `GROUP-SLOT-CHECKSUM`. The checksum of the body prevents skipping the wrong
+/// acknowledged write because of a mistyped slot, or because another replica of an eventual group has a
+/// different log.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct EntryId {
     /// The group whose log holds it.
@@ -62,7 +65,7 @@ impl FromStr for EntryId {
     }
 }
 
-/// The entries at which the node of this data directory has ended, with their bodies.
+/// The entries at which the node of this data directory has crashed, with their bodies.
 pub fn fatal_entries(data: &Path) -> io::Result<Vec<(EntryId, Vec<u8>)>> {
     let files = match fs::read_dir(data.join(COPIES)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
@@ -73,7 +76,7 @@ pub fn fatal_entries(data: &Path) -> io::Result<Vec<(EntryId, Vec<u8>)>> {
         let file = file?;
         let Ok(id) = file.file_name().to_string_lossy().parse::<EntryId>() else { continue };
         let body = fs::read(file.path())?;
-        // The next start writes a torn copy again.
+        // A torn copy is ignored. The next start rewrites it.
         found.extend((EntryId::of(id.group, id.slot, &body) == id).then_some((id, body)));
     }
     found.arrange();
@@ -84,7 +87,7 @@ fn write_copy(data: &Path, group: GroupId, entry: &Entry) -> io::Result<()> {
     let (directory, body) = (data.join(COPIES), entry.body.bytes());
     fs::create_dir_all(&directory)?;
     let path = directory.join(EntryId::of(group, entry.slot, body).to_string());
-    // It is not truncated, because the operator may be reading it while a supervisor restarts the node.
+    // The file is not truncated, because the operator may be reading it while a supervisor restarts the node.
     OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(path)?.write_all(body)
 }
 

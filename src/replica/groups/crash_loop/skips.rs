@@ -1,4 +1,4 @@
-//! [`Skips`]: the file `skipped-entries`. Each line has an entry's id, then the numbers of its skipped commands unless all are.
+//! [`Skips`]: the file `skipped-entries`. Each line has an entry's id, followed by the numbers of its skipped commands, or by nothing if all are skipped.
 
 use super::EntryId;
 use crate::error::RunError;
@@ -20,7 +20,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 pub struct Skips(SortedMap<EntryId, BTreeSet<usize>>);
 
 impl Skips {
-    /// Reads those of a data directory.
+    /// Reads the skips of a data directory.
     pub fn read(data: &Path) -> Result<Skips, RunError> {
         let path = data.join(FILE);
         match text_file::read(&path, FILE_BYTES_MAX).and_then(|text| Skips::parse(&text)) {
@@ -65,7 +65,7 @@ impl Skips {
 
     /// The entry without its skipped commands, if it has any. It keeps its sequence number, so a retry of its batch is a duplicate.
     pub fn replacement(&self, group: GroupId, entry: &Entry) -> Option<Entry> {
-        // The protocol has acted on a change of members already.
+        // A membership change cannot be skipped, because the protocol has already acted on it.
         self.positions().find(|at| *at == (group, entry.slot) && entry.origin.node != OPERATOR)?;
         let id =
             Some(EntryId::of(group, entry.slot, entry.body.bytes())).filter(|id| self.0.contains_key(id))?;

@@ -37,7 +37,7 @@ thread_local! {
 
 type Position = (GroupId, Slot);
 
-/// An entry, and how many processes have ended at it.
+/// An entry, and how many processes have crashed while applying it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Crashes {
     at: Position,
@@ -78,14 +78,14 @@ impl Shard {
 struct Samples {
     last: Option<Crashes>,
     repeats: u32,
-    /// `Shard::earlier`, until the group is past that entry.
+    /// `Shard::earlier`, until the group has moved past that entry.
     pending: Option<Crashes>,
     written: Option<Crashes>,
 }
 
 pub struct Tracker {
     data: PathBuf,
-    /// A node starts without it, for example on a full disk.
+    /// `None` if the file cannot be opened, for example on a full disk. The node starts anyway.
     file: Option<File>,
     shards: Vec<CachePadded<Shard>>,
     skips: Skips,
@@ -136,7 +136,7 @@ impl Tracker {
         self.skips.positions().any(|skipped| skipped == at)
     }
 
-    /// It runs in a signal handler.
+    /// Runs in a signal handler.
     fn record_crash(&self) {
         let Some(shard) = SHARD.get() else { return };
         let Some(crashes) = self.shards.get(usize::from(shard)).and_then(|shard| shard.running()) else {
@@ -160,7 +160,8 @@ impl Tracker {
             );
             events.emit(Event::Warning { what });
         }
-        // A slot counts as applied while the work that it has left still runs, so only a later one shows that it is over.
+        // A slot counts as applied while its deferred work still runs, so only a later slot proves that the
+        // entry has finished.
         let is_past = |Crashes { at: (group, slot), .. }: &mut Crashes| {
             directory.latest().all.get(group).is_none_or(|group| slot.0 < group.store.applied.get())
         };
@@ -206,7 +207,7 @@ pub struct ShardTracker {
 }
 
 impl ShardTracker {
-    /// The calling thread works on this entry from now on, or on none at slot 0.
+    /// Records that the calling thread is applying this entry. Slot 0 means none.
     #[inline]
     pub fn set_running(&self, group: GroupId, slot: Slot) {
         let shard = &self.tracker.shards[usize::from(self.shard)];
@@ -215,7 +216,7 @@ impl ShardTracker {
         shard.slot.store(slot.0, Relaxed);
     }
 
-    /// Call it before an entry is applied. It removes the skipped commands, and returns a warning for the log.
+    /// Must be called before an entry is applied. Removes its skipped commands, and returns a warning to log.
     #[inline]
     pub fn review(&self, group: GroupId, entry: &mut Entry) -> Option<String> {
         if self.special.contains(&(group, entry.slot)) { self.review_special(group, entry) } else { None }

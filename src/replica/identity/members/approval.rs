@@ -1,19 +1,21 @@
 //! The operator's signature on a membership of group 1 that changes by joint consensus.
 //!
-//! Group 1's members decide a node's links, and Byzantine-tolerant groups use those links too. So once the catalog needs signatures, a
-//! node follows only the memberships that the operator has signed, whatever group 1's leader has committed.
+//! Group 1's members determine which peers a node connects to, and Byzantine-tolerant groups use those
+//! connections too. So once the catalog needs signatures, a node follows only memberships that the operator
+//! has signed, whatever group 1's leader has committed.
 
 use quorate_core::base::Digest;
 use quorate_core::crypto::{ClusterId, HybridSignature, SigningKey, VerifyingKey};
 use quorate_core::wire::members::Membership;
 
-/// Signs a membership. A joint one also gets the signature of its target, because the leader copies `approval` into that.
+/// Signs a membership. A joint membership also gets the signature of its target, because the leader copies
+/// `approval` into the target.
 pub fn sign(membership: &mut Membership, cluster: ClusterId, key: &SigningKey) {
     let Ok(()) =
         sign_with(membership, cluster, |message| Ok::<_, std::convert::Infallible>(key.sign_hybrid(message)));
 }
 
-/// The same with a signer that may fail.
+/// Like `sign`, with a signer that may fail.
 pub fn sign_with<E>(
     membership: &mut Membership,
     cluster: ClusterId,

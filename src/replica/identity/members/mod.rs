@@ -27,7 +27,7 @@ const CHARTER_FILE_BYTES_MAX: u64 = 64 << 20;
 /// Begins the line of a charter file that holds the signed catalog.
 const CATALOG_LINE: &str = "catalog:";
 
-/// The members with which the group began: epoch 0.
+/// The group's initial members, in epoch 0.
 pub fn genesis(config: &Resolved) -> Membership {
     let members = config.cluster.members.iter().map(member).collect();
     let (faulty, operator) = (config.group.faulty as u8, config.cluster.operator.unwrap_or_default());
@@ -50,7 +50,7 @@ pub fn possible_peers(config: &Resolved) -> impl Iterator<Item = NodeId> + use<>
     known.into_iter().filter(move |id| *id != me)
 }
 
-/// This node, if it came later: as its configuration says that it is to be known.
+/// This node as configured, if it joined after the cluster was created.
 pub fn joining(config: &Resolved) -> Option<Member> {
     config.cluster.joined.as_ref().map(member)
 }
@@ -83,7 +83,7 @@ pub fn configured(config: &Resolved) -> Member {
     member(config.own_member())
 }
 
-/// Fails if the configuration gives this node other addresses than the membership does, by which everybody else goes.
+/// Fails if this node's configured addresses differ from those in the membership, which all other nodes use.
 pub fn check_addresses(config: &Resolved, membership: &Membership) -> Result<(), String> {
     let id = config.member_id();
     let Some(differences) = address_differences(id, config.own_member(), membership) else { return Ok(()) };
@@ -103,7 +103,7 @@ pub fn address_differences(
     let Member { peer, client, admin, .. } = member(configured);
     let kinds =
         [("peer", peer, &listed.peer), ("client", client, &listed.client), ("admin", admin, &listed.admin)];
-    // Such an address only says where the node listens.
+    // A wildcard address only says where the node listens.
     let is_wildcard = |address: &str| address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_unspecified());
     let differing =
         kinds.into_iter().filter(|(_, configured, listed)| configured != *listed && !is_wildcard(configured));
@@ -115,18 +115,18 @@ pub fn address_differences(
 
 fn member(member: &config::Member) -> Member {
     let config::Member { id, peer, client, admin, key, signing_key } = member.clone();
-    // A group whose members do not sign never asks for it.
+    // The signing key is unused in a group whose members do not sign.
     let signing_key = signing_key.unwrap_or_default();
     Member { id, key, signing_key, peer, client, admin: admin.unwrap_or_default() }
 }
 
-/// What the group began with.
+/// The certificate of epoch 0.
 pub fn first(config: &Resolved) -> EpochCertificate {
     EpochCertificate::unsigned(Vote::default(), genesis(config))
 }
 
-/// What a node begins with, last, and what came before it as far as it knows: its group's first members, or for one that came later what
-/// its charter's file says. One at least.
+/// The epoch certificates that a node starts with, oldest first: that of epoch 0 or, for a node that joined
+/// later, those in its charter file. There is at least one, and the last is the node's start epoch.
 pub fn certificates(config: &Resolved) -> Result<Vec<EpochCertificate>, RunError> {
     if config.cluster.joined.is_none() {
         return Ok(vec![first(config)]);
@@ -151,7 +151,8 @@ fn start_certificate(config: &Resolved, path: &Path) -> Result<EpochCertificate,
     let id = config.member_id();
     let written = if fs::exists(path) { read_certificates(path)?.pop() } else { None };
     let start = written.unwrap_or_else(|| first(config));
-    // In an older membership, the node would take itself for an earlier holder of its position. The file is from the running cluster.
+    // In an older membership, the node would mistake itself for an earlier holder of its position. The file
+    // comes from the running cluster.
     let knows_position = id.generation() == 0 || fs::exists(path);
     match plan::is_member(id, &start.membership) || (start.membership.is_free(id) && knows_position) {
         true => Ok(start),
@@ -162,17 +163,17 @@ fn start_certificate(config: &Resolved, path: &Path) -> Result<EpochCertificate,
     }
 }
 
-/// How the members came about, as whoever knows the first ones may believe it before anybody has shown anything.
+/// The certificate chain with only the initial members, which the configuration establishes.
 pub fn initial_chain(config: &Resolved) -> CertificateChain {
     CertificateChain::new(GROUP_ONE, genesis(config))
 }
 
-/// The same with what such a file shows.
+/// The initial chain, extended with the certificates of a charter file.
 pub fn read_chain(config: &Resolved, path: &Path) -> Result<CertificateChain, String> {
-    shown(read(config, path)?)
+    require_signed(read(config, path)?)
 }
 
-fn shown(
+fn require_signed(
     (certificates, chain): (Vec<EpochCertificate>, CertificateChain),
 ) -> Result<CertificateChain, String> {
     let begins = certificates.last().expect("one at least").membership.epoch;
@@ -182,19 +183,20 @@ fn shown(
     Ok(chain)
 }
 
-/// The same for a native client. Where nobody can show any more how the members came about, it begins with those that the file names, as a
-/// newcomer does: whoever wrote that had it from more nodes than may lie.
+/// Like `read_chain`, for a native client. If the file has only one unsigned certificate of a later epoch,
+/// because the full chain is no longer available, the chain starts there, as for a joining node. The file's
+/// author got that certificate from more than f nodes.
 pub fn beginning_of(config: &Resolved, path: &Path) -> Result<CertificateChain, String> {
     let read = read(config, path)?;
     match &read.0[..] {
         [alone] if alone.signatures.is_empty() && 0 < alone.membership.epoch => {
             Ok(CertificateChain::new(GROUP_ONE, alone.membership.clone()))
         }
-        _ => shown(read),
+        _ => require_signed(read),
     }
 }
 
-/// Writes charters, rising, a line each.
+/// Writes epoch certificates in ascending order, one per line.
 pub fn write(certificates: &[EpochCertificate], path: &Path) -> std::io::Result<()> {
     write_with(certificates, None, path)
 }
@@ -236,8 +238,9 @@ pub(crate) fn read_catalog(path: &Path) -> Result<Option<Catalog>, String> {
     line.map(|line| decode(line).ok_or_else(|| "its catalog is damaged".into())).transpose()
 }
 
-/// Reads them, one at least, and the lineage that they make. What is signed must follow from the first members. What is not is what a
-/// newcomer begins with: whoever wrote it has it from more nodes than may lie.
+/// Reads a charter file's certificates (at least one) and the chain that they form. Signed certificates must
+/// follow from the initial members. An unsigned one is a joining node's start epoch, which the file's author
+/// got from more than f nodes.
 fn read(config: &Resolved, path: &Path) -> Result<(Vec<EpochCertificate>, CertificateChain), String> {
     let certificates = read_certificates(path)?;
     if certificates.is_empty() {
@@ -256,7 +259,7 @@ fn read(config: &Resolved, path: &Path) -> Result<(Vec<EpochCertificate>, Certif
     }
 }
 
-/// Where a group stands before its replica says so.
+/// The current membership until the replica publishes its own.
 pub fn current_membership(
     config: &Resolved,
     sizes: &Sizes,

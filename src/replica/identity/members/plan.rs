@@ -1,8 +1,9 @@
-//! The steps of a change of members by joint consensus. `next_step` derives each from the committed membership alone, so a change
-//! that was interrupted resumes when it is requested again.
+//! The steps of a membership change by joint consensus. `next_step` derives each step from the committed
+//! membership alone, so an interrupted change resumes when it is requested again.
 //!
-//! A node always enters and leaves as a learner. It catches up before it counts for a quorum, and it can answer its last clients after
-//! it has stopped counting. The leader's core decides whether a step is safe now (`ProtocolExt::judge`).
+//! A node always enters and leaves as a learner. It catches up before it counts for a quorum, and it can
+//! answer its last clients after it has stopped counting. The leader's core decides whether a step is safe
+//! now.
 
 use quorate_consensus::{ReconfigError, ReplicationStatus};
 use quorate_core::base::{NodeId, Slot};
@@ -10,12 +11,11 @@ use quorate_core::crypto::ClusterId;
 use quorate_core::wire::Batch;
 use quorate_core::wire::members::{Member, MemberId, MemberRole, Membership, ReconfigRequest};
 
-/// What an operator wants.
+/// The membership change that an operator requests.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Goal {
     /// A new node becomes a member.
     Add {
-        /// Its id.
         id: MemberId,
         /// Its keys and addresses.
         member: Member,
@@ -82,7 +82,7 @@ pub struct Observed {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{why}")]
 pub struct Rejected {
-    /// The reason and the cure.
+    /// The reason, and how to fix it.
     pub why: String,
     /// Whether the next step may succeed shortly without an operator's help.
     pub is_transient: bool,

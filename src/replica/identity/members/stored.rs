@@ -1,8 +1,9 @@
-//! The file `members` in the data directory: the newest membership of group 1 that the node has followed, or the one that shows its removal.
-//! The node starts from it where members change by joint consensus. Elsewhere it serves only the checks before a start.
+//! The file `members` in the data directory: the newest membership of group 1 that the node has followed, or
+//! the one that shows its removal. If members change by joint consensus, the node starts from it. Otherwise
+//! it is used only for checks before a start.
 //!
-//! The log cannot replace it. The node may have learned the membership from a peer, and it may have rejected an unsigned one that is in
-//! the log. `quorate ctl` also finds the current nodes in it.
+//! The log cannot replace the file: the node may have learned the membership from a peer, and may have
+//! rejected an unsigned one that is in the log. `quorate ctl` also finds the current nodes in the file.
 
 use quorate_core::base::Digest;
 use quorate_core::wire::current_membership::Notice;
@@ -14,7 +15,7 @@ use std::path::{Path, PathBuf};
 /// Far above the largest membership.
 const BYTES_MAX: u64 = 1 << 20;
 
-/// The file in a data directory. It holds a digest, followed by the [`Notice`] that the digest is of.
+/// The path of the file, which holds a digest followed by the [`Notice`] that it covers.
 pub(crate) fn path(data: &Path) -> PathBuf {
     data.join("members")
 }

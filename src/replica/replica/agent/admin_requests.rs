@@ -63,7 +63,7 @@ impl ReplicaAgent {
         }
     }
 
-    /// Hands an operator's amendment to the core, unless it could not take effect.
+    /// Passes an operator's reconfiguration request to the core, unless it could not take effect.
     fn reconfigure_signed(&mut self, now: Instant, clock: Stamp, batch: Batch, answer: Verdict) {
         let epoch = batch.origin.boot;
         let submitted = || format!("the reconfiguration request for epoch {epoch} was submitted");
@@ -72,7 +72,8 @@ impl ReplicaAgent {
             return answer(outcome.map(|()| submitted()).map_err(|rejected| rejected.why));
         }
         let Some(replica) = self.shard.replica(GROUP_ONE) else { return };
-        // Who was a moment behind is handed it again, and another node may have had it ordered since.
+        // A node that was briefly behind gets the request again, and another node may have had it ordered in
+        // the meantime.
         let made = ReconfigRequest::decode(batch.body.bytes()).map(|reconfig| reconfig.membership);
         let is_made = |membership: Option<&Membership>| made.is_some() && made.as_ref() == membership;
         if is_made(replica.engine.membership().map(|(now, _)| now)) {
@@ -137,7 +138,7 @@ impl ReplicaAgent {
                 continue;
             };
             let standing = replica.engine.standing();
-            // Between two leaders the outcome is still open.
+            // While there is no leader, the outcome is still open.
             let Some(leader) = standing.leader.filter(|_| !replica.engine.is_transferring()) else {
                 self.transfers.insert(group, Transfer { to, fallbacks, answer });
                 continue;

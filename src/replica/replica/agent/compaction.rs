@@ -9,11 +9,11 @@ use quorate_core::base::{GroupId, Instant, SortedSet, lock};
 use quorate_core::wire::compaction::Marker;
 use quorate_runtime::io::driver::Doorbell;
 
-/// The markers that a shard sends in a period, and those for one group.
+/// The most marker entries that a shard sends in a period. `GROUP_MARKERS_MAX` is the limit per group.
 pub(super) const MARKERS_MAX: u64 = 1024;
 pub(super) const GROUP_MARKERS_MAX: u64 = 128;
 
-/// The id of the group's present log.
+/// The id of the group's current log.
 fn log_of(group: &Group) -> GroupId {
     tagged(group.id, group.class.era.number)
 }
@@ -25,7 +25,7 @@ pub(super) fn toward_snapshot(group: &Group) -> (Marker, u64) {
     (Marker::Snapshot, (every - group.store.applied.get() % every).min(GROUP_MARKERS_MAX))
 }
 
-/// The markers that purge a group, or that precede the check of an only replica's values.
+/// The markers that purge a group, or that precede the value check of a group's only replica.
 fn toward_purge(steps: &Steps, number: u64, is_alone: bool) -> (Marker, u64) {
     let is_begun = steps.begun.get() == number;
     if is_alone && is_begun && steps.has_pages.get() != 0 {

@@ -18,7 +18,7 @@ impl ReplicaAgent {
 
     fn depart(&mut self, now: Instant, group: GroupId, recipients: NodeSet) {
         self.start_replica(now, group);
-        // It waits for a repair of its files, which the hosts no longer give it.
+        // A damaged replica waits for a repair of its files, which the remaining hosts no longer provide.
         let is_damaged = self.shard.replica(group).is_some_and(|replica| replica.is_suspended);
         if is_damaged {
             self.hosting.directory.note_handover(group);
@@ -27,7 +27,8 @@ impl ReplicaAgent {
         }
     }
 
-    /// Takes a packet from a node without a link, and returns the next one for it.
+    /// Takes a packet from a node that has no connection to this one, and returns the next packet for that
+    /// node.
     pub(super) fn relay_packet(
         &mut self,
         now: Instant,

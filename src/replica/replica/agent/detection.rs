@@ -34,7 +34,7 @@ fn clocks(now: Instant, wall: Stamp) -> Now {
 }
 
 impl ReplicaAgent {
-    /// Once in each period of the monitor.
+    /// Turns probing on or off. Called once per monitor period.
     pub(super) fn review_probing(&mut self) {
         self.probing.is_on = self.hosting.shard == 0 && self.hosting.directory.detection().wants_windows();
     }
@@ -63,7 +63,7 @@ impl ReplicaAgent {
         detection.measured.ring();
     }
 
-    /// Times the log's writes. Without durability nobody waits for them.
+    /// Times the log's writes, unless durability is off and nothing waits for them.
     #[inline]
     pub(super) fn time_log(&mut self, now: Instant) {
         if !self.observed.is_volatile {

@@ -1,4 +1,5 @@
-//! Keeps the shard's groups equal to the directory's: starts and drops replicas, logs each catalog, and exchanges catalogs with peers.
+//! Keeps the shard's groups in sync with the directory: starts and drops replicas, logs each catalog, and
+//! exchanges catalogs with peers.
 
 use super::moving::Transitions;
 use super::native_clients::Versions;
@@ -20,7 +21,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The most replicas that one turn starts ahead of need.
+/// The most replicas that one turn starts before they are needed.
 const STARTS_PER_TURN: usize = 64;
 /// The most catalogs of one peer that are checked in a period of the monitor. A check can cost a signature verification.
 const CATALOGS_PER_PERIOD: u8 = 4;
@@ -34,9 +35,11 @@ pub struct Logged {
     pub version: u64,
     /// Groups that were dropped or have moved away, and still have records or snapshots.
     pub leftovers: Vec<GroupId>,
-    /// The era of each core and of its state, unless both are the first and that is not sealed.
+    /// For each group, the era of its core and of its state, unless both are in the first era and that has
+    /// not stopped.
     pub eras: Vec<(GroupId, u32, EraState)>,
-    /// What an interrupted switch has left to log: the first records of new eras, then the drops of old ones.
+    /// The records that an interrupted switch has yet to log: the first records of new eras, then the drops
+    /// of old ones.
     pub owed: Vec<Record>,
 }
 
@@ -47,7 +50,7 @@ pub(super) struct Hosting {
     pub groups: Arc<Groups>,
     pub shard: u8,
     logged: Logged,
-    /// The record of the version in `logged`, until it is durable.
+    /// The ticket of the catalog record for the version in `logged`, until it is durable.
     unsynced: Option<Ticket>,
     pub replicas: Replicas,
     /// Groups of this shard whose replicas have not started yet.
@@ -60,19 +63,19 @@ pub(super) struct Hosting {
     pub remotes: Remotes,
     /// The encoded catalog, unless it is version 0.
     pub encoded: Option<Body>,
-    /// What each native client was told, and when it asked last.
+    /// The versions last sent to each native client, and when it last asked.
     pub native_clients: SortedMap<NodeId, (Versions, Instant)>,
     /// The peers that get the catalog again in the next period, because delivery is unreliable.
     resend: NodeSet,
     received: SortedMap<NodeId, u8>,
-    /// The node has had more than one group since it started.
+    /// Whether the node has had more than one group since it started.
     pub is_shared: bool,
     /// The next votes for a feature level go to the groups after this one.
     pub last_voted: GroupId,
-    /// The same for quotas, and for memory alarms.
+    /// Like `last_voted`, for quota votes. `last_alarm_vote` is the same for memory alarms.
     pub last_quota_vote: GroupId,
     pub last_alarm_vote: GroupId,
-    /// The same for the markers of a compaction, and the number of that.
+    /// Like `last_voted`, for compaction markers. `compaction` is the number of that compaction.
     pub last_marked: GroupId,
     pub compaction: u64,
 }
@@ -150,7 +153,7 @@ impl ReplicaAgent {
         if hosting.unsynced.take_if(|ticket| ticket.0 <= self.durable_seen).is_some() {
             hosting.directory.set_durable(hosting.logged.version);
         }
-        // Deletions leave half of the ring to the work of live groups.
+        // Deletions leave half of the ring free for live groups.
         while hosting.has_deletions(self.durable_seen)
             && self.effects.keeps.len() + self.ports.keeps.capacity() / 2 < self.ports.keeps.space()
         {
@@ -158,7 +161,7 @@ impl ReplicaAgent {
             hosting.retired.1 = now;
             count += 1;
         }
-        // The monitor's period brings a turn for this.
+        // No timer is needed, because the monitor's period causes a turn.
         let (retired, deleted_at) = &mut hosting.retired;
         if !retired.is_empty() && hosting.dropping.is_empty() && RELEASE_AFTER <= now.since(*deleted_at) {
             hosting.directory.release(&std::mem::take(retired));
@@ -218,7 +221,7 @@ impl ReplicaAgent {
         }
         let is_new = hosting.groups.catalog.version != groups.catalog.version;
         if hosting.groups.catalog.sections().rotations != groups.catalog.sections().rotations {
-            // Members that the new operator key has signed may be committed already.
+            // A membership signed by the new operator key may already be committed.
             self.epoch = None;
         }
         hosting.groups = groups;
@@ -247,7 +250,7 @@ impl ReplicaAgent {
         }
     }
 
-    /// A group of this shard other than group 1. If this node is a member, its replica has started afterwards.
+    /// Looks up a group of this shard other than group 1, and starts its replica if this node is a member.
     pub(super) fn find(&mut self, now: Instant, id: GroupId) -> Option<Arc<Group>> {
         // A front end may have seen a newer catalog during this turn.
         if !self.hosting.groups.all.contains_key(&id) {
@@ -264,7 +267,7 @@ impl ReplicaAgent {
         if self.shard.replica(id).is_none() && self.find(now, id).is_none_or(|group| !group.is_member) {
             // The sender may have a newer catalog.
             self.refuse_batch(from, &opened);
-            self.show_client(now, &opened);
+            self.pass_to_client(now, &opened);
             return None;
         }
         if is_client(from) {
@@ -276,7 +279,7 @@ impl ReplicaAgent {
         }
         if self.hosting.is_in_transition(id) {
             self.request_certificates(&opened);
-            if self.show_client(now, &opened) {
+            if self.pass_to_client(now, &opened) {
                 return None;
             }
         }
@@ -287,7 +290,8 @@ impl ReplicaAgent {
                 !is_member || batch.origin.node == client_id(from)
             }
             Message::Forward(_) => !is_member,
-            // A crash-tolerant replica that is behind must hear a leader that it does not know yet.
+            // A crash-tolerant replica that is behind must accept messages from a leader that it does not
+            // know yet.
             _ => !is_member && self.shard.replica(id)?.capabilities.is_byzantine(),
         };
         if is_from_client {
@@ -317,7 +321,8 @@ impl ReplicaAgent {
         }
     }
 
-    /// Sends the catalog to these peers now, and again in the next period. Only shard 0 does. Only witnesses get an unsigned one.
+    /// Sends the catalog to these peers now, and again in the next period. Only shard 0 sends, and only
+    /// witnesses get an unsigned catalog.
     pub(super) fn send_catalog(&mut self, peers: NodeSet) {
         let hosting = &mut self.hosting;
         if hosting.shard != 0 {
@@ -339,7 +344,7 @@ impl ReplicaAgent {
         }));
     }
 
-    /// Begins a period of the monitor.
+    /// Called at the start of each monitor period.
     pub(super) fn resend_catalog(&mut self) {
         let hosting = &mut self.hosting;
         hosting.received.clear();
@@ -349,8 +354,9 @@ impl ReplicaAgent {
         self.hosting.resend = NodeSet::default();
     }
 
-    /// A peer's catalog. It reaches this node even if a faulty leader of group 1 withholds it. Only a signed one counts,
-    /// because any peer could make up another, except at a witness, which has no other source.
+    /// Processes a peer's catalog, which reaches this node even if a faulty leader of group 1 withholds it.
+    /// Only a signed catalog is accepted, because any peer could forge an unsigned one. A witness accepts
+    /// both, because it has no other source.
     pub(super) fn receive_catalog(&mut self, from: NodeId, body: &Body) {
         let hosting = &mut self.hosting;
         let received = hosting.received.entry(from).or_default();

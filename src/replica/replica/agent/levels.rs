@@ -8,7 +8,8 @@ use quorate_core::wire::hop::Outgoing;
 use quorate_core::wire::level::Vote;
 use std::ops::Bound::{Excluded, Unbounded};
 
-/// A vote wakes its group, and thousands of groups must not elect at once.
+/// The most level votes per monitor period. A vote wakes its group, and thousands of groups must not hold
+/// elections at once.
 pub(super) const VOTES_PER_PERIOD: usize = 64;
 
 impl ReplicaAgent {
@@ -26,7 +27,7 @@ impl ReplicaAgent {
             if !group.is_member
                 || self.shard.replica(group.id).is_some_and(|replica| replica.engine.is_witness())
             {
-                // No store of this node publishes it.
+                // This node has no store that would publish the group's level.
                 group.store.level.set(level);
             } else if group.status.loaded.get() != 0 {
                 self.shard.wake(now, group.id);
@@ -38,8 +39,9 @@ impl ReplicaAgent {
         }
     }
 
-    /// A witness applies nothing, so it repeats its vote until the leader answers that the level is in force. Returns whether `message`,
-    /// which is about group 1 and in the lane of votes, was such a vote or answer.
+    /// A witness applies nothing, so it repeats its vote until the leader answers that the level is in force.
+    /// Returns whether `message` was such a vote or answer. The message must be for group 1 and in the
+    /// request stream of level votes.
     #[cold]
     pub(super) fn confirm_level(&mut self, from: NodeId, message: &Message) -> bool {
         let monitor = &mut self.monitor;

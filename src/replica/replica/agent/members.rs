@@ -1,7 +1,9 @@
-//! Keeps the roster equal to group 1's members, and takes requests to change them by joint consensus.
+//! Keeps the node's current membership in sync with group 1's members, and handles requests to change them by
+//! joint consensus.
 //!
-//! Under joint consensus the roster can be ahead of the replica. A node that has missed a change would refuse the link of a leader that
-//! joined since, and so could never catch up. Peers therefore tell each other the newest committed membership.
+//! Under joint consensus the current membership can be ahead of the replica. A node that has missed a change
+//! would refuse connections from a leader that joined since, and so could never catch up. Peers therefore
+//! send each other the newest committed membership.
 
 use super::ReplicaAgent;
 use crate::identity::members::plan::{self, Goal, Observed, Rejected, Step};
@@ -75,7 +77,7 @@ impl ReplicaAgent {
         let (stay, until) = (membership.nodes(), self.now.after(LINGER));
         let before = std::mem::replace(&mut current.membership, membership);
         current.base = base;
-        // Links that never came up are not worth keeping, as after a start from old members.
+        // Do not linger for connections that never came up, as after a start from an old membership.
         let is_kept =
             |id: NodeId| !stay.contains(id) && (self.linked.contains(id) || id == self.shard.origin().node);
         let removed = before.members.into_iter().filter(|member| is_kept(member.id));
@@ -99,8 +101,9 @@ impl ReplicaAgent {
         }
     }
 
-    /// Links to `linked` have come up, and messages to `lost` may be gone.
-    pub(super) fn greet_members(&mut self, linked: NodeSet, lost: NodeSet) {
+    /// Sends the membership to the newly connected peers in `linked`, and schedules a resend to those in
+    /// `lost`, which may have missed messages.
+    pub(super) fn send_members_to_new_peers(&mut self, linked: NodeSet, lost: NodeSet) {
         self.following.resend.extend(lost.iter());
         if !linked.is_empty() && self.has_learners() {
             self.send_notice(&self.ports.membership.latest().membership, linked);
@@ -141,15 +144,16 @@ impl ReplicaAgent {
         self.publish_membership(current);
     }
 
-    /// Publishes the recovered epoch before any thread makes a link, or another shard would accept the revoked keys of the initial
-    /// members for a moment. With learners, the file `members` does that.
+    /// Publishes the recovered epoch before any thread connects to a peer. Otherwise another shard would
+    /// briefly accept the revoked keys of the initial members. With learners, the file `members` serves this
+    /// purpose.
     pub(super) fn publish_recovered_members(&mut self) {
         if !self.has_learners() {
             self.publish_members();
         }
     }
 
-    /// Begins a period of the monitor.
+    /// Called at the start of each monitor period.
     pub(super) fn tend_members(&mut self, now: Instant, clock: Stamp) {
         if !self.has_learners() {
             return;
@@ -162,7 +166,8 @@ impl ReplicaAgent {
             self.following.removed.retain(|(_, until)| now < *until);
             self.publish_membership((*current).clone());
         }
-        // The core refuses unless it takes changes and the learner has caught up.
+        // Try to promote staged learners. The core refuses unless it accepts changes and the learner has
+        // caught up.
         for node in current.membership.staged.iter() {
             let step = plan::next_step(&Goal::Promote(current.membership.id_at(node)), &current.membership);
             if let Ok(Step::Submit(_, next)) = step {
@@ -172,7 +177,7 @@ impl ReplicaAgent {
         }
     }
 
-    /// `None` on a shard without group 1.
+    /// This replica's view of group 1, or `None` on a shard without group 1.
     pub(super) fn observe(&self) -> Option<Observed> {
         let engine = &self.shard.replica(GROUP_ONE)?.engine;
         let initial = || self.hosting.directory.initial_nodes();

@@ -43,7 +43,7 @@ impl Metered for ReplicaAgent {
             "quorate_messages_without_room_total",
             "Messages from peers dropped because the disk is full.",
             of_all,
-            self.shard.unroomed(),
+            self.shard.dropped_messages(),
         );
         to.counter(
             "quorate_decided_total",

@@ -7,7 +7,7 @@ use quorate_core::wire::hop::Outgoing;
 use quorate_runtime::meter::Report;
 
 impl ReplicaAgent {
-    /// Gives the shard the clock of a majority while the own one disagrees with it.
+    /// Gives the shard the clock of a majority while the local clock disagrees with it.
     pub(super) fn correct_clock(&mut self, now: Instant, wall: Stamp) {
         self.shard.majority_time = self.monitor.correction(now, wall);
         self.shard.clock_ceiling = self.monitor.ceiling(now);
@@ -57,7 +57,7 @@ impl ReplicaAgent {
         1
     }
 
-    /// Keeps what a peer reports of itself.
+    /// Stores a peer's report of its clock and log position.
     pub(super) fn note_report(&self, now: Instant, from: NodeId, clock: Stamp, position: u64) {
         if let Some((_, peer)) = self.observed.peers.iter().find(|(id, _)| *id == from) {
             peer.set_clock(now, clock);
@@ -69,7 +69,7 @@ impl ReplicaAgent {
         self.monitor.excuse(clock, nodes, self.shard.members(GROUP_ONE), &self.observed.peers)
     }
 
-    /// Why the node must stop, if the last burst has shown that it went back in time.
+    /// Returns why the node must stop, if the last turn has shown that its state was rolled back.
     pub(super) fn rollback(&self) -> Option<String> {
         let mut replicas = self.shard.settled().iter().filter_map(|group| self.shard.replica(*group));
         let is_forked = |group: &GroupId| {

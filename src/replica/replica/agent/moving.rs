@@ -22,11 +22,11 @@ use quorate_core::wire::{Batch, Message, forward};
 
 /// One round of a move, for some groups of a shard.
 pub struct MoveRequest {
-    /// The version of the catalog whose targets are meant. A node with another version does nothing.
+    /// The catalog version that defines the targets. A node with another version does nothing.
     pub version: u64,
     /// The groups, each with the operator's signature if it is to be submitted in this round.
     pub groups: Vec<(GroupId, Option<HybridSignature>)>,
-    /// Receives a report for each of them that has a replica here.
+    /// Receives a report for each group that has a replica on this node.
     pub answer: Box<dyn FnOnce(Vec<MoveReport>) + Send>,
 }
 
@@ -48,10 +48,10 @@ pub(super) enum Path<'a> {
     Wait,
 }
 
-/// The hosted groups of a shard in which this node is not simply a member.
+/// The hosted groups of a shard in which this node is not a stable, full member.
 #[derive(Default)]
 pub(super) struct Transitions {
-    /// Those that are moving, and those in which it is a witness.
+    /// The groups that are moving, and those in which this node is a witness.
     pub groups: SortedSet<GroupId>,
     /// The peers that a joining replica has asked for epoch certificates in this period of the monitor.
     pub asked: SortedSet<(GroupId, NodeId)>,
@@ -102,8 +102,9 @@ impl ReplicaAgent {
         }
     }
 
-    /// Shows a message to the group's client, if there is one. Returns whether the message was for the client alone.
-    pub(super) fn show_client(&mut self, now: Instant, opened: &Opened) -> bool {
+    /// Passes a message to the group's client, if there is one. Returns whether the message was for the
+    /// client alone.
+    pub(super) fn pass_to_client(&mut self, now: Instant, opened: &Opened) -> bool {
         let hosting = &mut self.hosting;
         let protocol = hosting.groups.all.get(&opened.group).map(|group| group.class.protocol);
         let Some((remote, protocol)) = hosting.remotes.existing(opened.group).zip(protocol) else {
@@ -123,7 +124,8 @@ impl ReplicaAgent {
         }
     }
 
-    /// A joining replica that the members address has been admitted in an epoch that it does not know. It asks how that epoch began.
+    /// Requests epoch certificates for a joining replica. If the members send it messages, it has been
+    /// admitted in an epoch that it does not know yet.
     pub(super) fn request_certificates(&mut self, opened: &Opened) {
         let (id, to) = (opened.group, opened.from);
         let hosting = &mut self.hosting;
@@ -172,7 +174,7 @@ impl ReplicaAgent {
     ) -> Option<MoveReport> {
         let group = self.find(now, id).filter(|_| id != GROUP_ONE)?;
         let (target, me) = group.placement.target.as_ref().zip(group.replica)?;
-        // The replicas go through an era by themselves.
+        // During a protocol switch, the replicas advance by themselves.
         if group.class.is_switching() {
             return Some(MoveReport {
                 group: id,
@@ -222,7 +224,8 @@ fn can_serve<E: ProtocolExt>(group: &Group, replica: &GroupReplica<E>) -> bool {
     }
 }
 
-/// Whether the target is reached, and else the request to submit, where every member submits the operator's signed request.
+/// One step of a move in which every member submits the operator's signed request. Returns whether the target
+/// is reached, and otherwise the request to submit.
 fn signed_step<E: ProtocolExt>(
     group: &Group,
     target: &Configuration,
@@ -242,7 +245,8 @@ fn signed_step<E: ProtocolExt>(
     (false, signature.map(|signature| group.reconfig(target).batch_with(number, &signature)))
 }
 
-/// The same where members join as learners. Only the leader acts, or without one every voter.
+/// Like `signed_step`, for protocols whose members join as learners. Only the leader acts or, in a leaderless
+/// protocol, every voter.
 fn learner_step<E: ProtocolExt>(
     group: &Group,
     target: &Configuration,

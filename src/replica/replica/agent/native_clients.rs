@@ -1,4 +1,5 @@
-//! Tells native clients the catalog and the cluster's nodes: when they ask, and for a while afterwards whenever these change.
+//! Sends native clients the catalog and the cluster's nodes: when they ask, and for a while afterwards
+//! whenever these change.
 
 use super::ReplicaAgent;
 use quorate_core::base::{Body, GROUP_ONE, Instant, NodeId};
@@ -9,7 +10,8 @@ use std::time::Duration;
 
 pub const ASK_EVERY: Duration = Duration::from_millis(500);
 
-/// What the sender knows. A client and a node exchange it as the body of a `Message::Catalog`; any catalog is longer.
+/// The versions that the sender knows. Clients and nodes exchange this as the body of a `Message::Catalog`. A
+/// real catalog is always longer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Versions {
     pub catalog: u64,

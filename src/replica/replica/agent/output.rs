@@ -1,4 +1,4 @@
-//! Moves the effects of a burst to the rings.
+//! Moves the effects of a turn to the rings.
 
 // A full ring gives the value back, and boxing it would allocate.
 #![allow(clippy::result_large_err)]
@@ -16,8 +16,9 @@ use std::collections::VecDeque;
 /// The messages per hosted group that may wait for space in the ring. When a node fails, all its groups send at once.
 const OUTGOING_PER_GROUP: usize = 8;
 
-/// The values that may wait for a store on another thread, or for the front end on that thread, before the replica waits too. It takes no
-/// batches of its own clients meanwhile, and cores keep far fewer entries unapplied.
+/// The most values that may wait for a store on another thread, or for the front end on that thread, before
+/// the replica blocks too. While any wait, it takes no batches from its own clients. Cores keep far fewer
+/// entries unapplied.
 const BEHIND_STORE_MAX: usize = 64 << 10;
 
 /// The values that found their ring full.
@@ -38,19 +39,19 @@ impl Waiting {
 }
 
 impl ReplicaAgent {
-    /// Values that must not be lost wait when their ring is full.
+    /// Pushes the turn's effects to the rings. Values that must not be lost wait if their ring is full.
     pub(super) fn hand_over(&mut self) {
         if !self.effects.faults.is_empty() {
             self.relay_divergence();
         }
-        // Before the store can answer those reads.
+        // This must happen before the store can answer the degraded reads.
         while let Some(group) = self.shard.read_policy.degraded.pop_first() {
             self.progress.get(&group).into_iter().for_each(|progress| _ = progress.status.degraded.add(1));
         }
         let ReplicaAgent { effects, waiting, ports, selections, probes, shard, .. } = self;
         let records = effects.records.drain(..).map(|(ticket, record)| {
             let mut stored = record.store(ticket);
-            // A drop names the log of an era by itself.
+            // A drop record already names the log of its era.
             if stored.kind != RecordKind::Drop {
                 stored.group = shard.log_id(stored.group);
             }
@@ -61,7 +62,7 @@ impl ReplicaAgent {
         self.counts.decided += effects.decided.len() as u64;
         let is_store_behind = shard.pauses.is_store_apart && !waiting.decided.is_empty();
         let decided = effects.decided.drain(..).filter(|d| match d {
-            // Native clients ask again.
+            // These can be dropped, because native clients retry.
             Decided::Ask { .. } | Decided::Again { .. } => !is_store_behind,
             Decided::Read { id, slot, .. } if PROBE < *id => {
                 probes.iter_mut().filter(|p| p.0 == *id).for_each(|p| p.1 = Some(*slot));
@@ -70,7 +71,7 @@ impl ReplicaAgent {
             _ => true,
         });
         if shard.pauses.is_imminent {
-            // The store gets them in the next turn, when the messages have left.
+            // The store gets these entries in the next turn, after the messages have been sent.
             waiting.decided.extend(decided);
         } else {
             pass(decided, &mut waiting.decided, |decided| ports.decided.push(decided));
@@ -137,7 +138,8 @@ impl ReplicaAgent {
         }
     }
 
-    /// Returns how many waiting messages have left. Entries that were held back count as one, so that the store's thread is woken.
+    /// Sends waiting messages, and returns how many. Entries that were held back count as one, so that the
+    /// store's thread is woken.
     pub(super) fn flush_outgoing(&mut self) -> usize {
         let before = self.waiting.outgoing.len();
         pass(std::iter::empty(), &mut self.waiting.outgoing, |outgoing| self.ports.outgoing.push(outgoing));
@@ -208,7 +210,7 @@ fn count_fault(faults: &mut Vec<(Fault, u64)>, fault: Fault) {
         known.peer == fault.peer && std::mem::discriminant(&known.kind) == std::mem::discriminant(&fault.kind)
     };
     match faults.iter_mut().find(|(known, _)| same(known)) {
-        // The newest stands for its kind: kinds and peers are few, so this stays small.
+        // Keep only the newest fault of each peer and kind, so the list stays small.
         Some((known, count)) => (*known, *count) = (fault, *count + 1),
         None => faults.push((fault, 1)),
     }

@@ -1,4 +1,4 @@
-//! The numbers that the replica agent exchanges with other agents for each group.
+//! The shared counters that the replica agent exchanges with other agents for each group.
 
 use super::{ObservedState, ReplicaAgent};
 use crate::groups::status::ReplicaStatus;
@@ -18,17 +18,17 @@ use std::time::Duration;
 /// How often a leader publishes its followers' progress: about as often as they reply.
 const FOLLOWERS_PERIOD: Duration = Duration::from_millis(50);
 
-/// One hosted group's numbers.
+/// One hosted group's counters.
 pub(super) struct Progress {
     pub status: ReplicaStatus,
     pub handover: Handover,
     pub tuning: Option<Arc<Tuning>>,
-    /// The store's numbers; see [`ObservedState`].
+    /// The store's counters; see [`ObservedState`].
     applied: SharedCounter,
     memory: SharedCounter,
     due: SharedCounter,
     settled: SharedCounter,
-    /// What the store has for the core, if the group is eventual.
+    /// The packets that the store has produced for the core, if the group is eventual.
     packets: Option<Packets>,
     replication: Option<Arc<Mutex<Replication>>>,
     /// The last applied slot that the core knows of.
@@ -40,7 +40,7 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    /// Of group 1, whose log ends at `last`.
+    /// The progress of group 1, whose log ends at `last`.
     pub fn of_first(observed: &ObservedState, status: ReplicaStatus, last: Slot) -> Progress {
         Progress::new(status, [&observed.applied, &observed.memory, &observed.due, &observed.settled], last)
     }
@@ -61,7 +61,7 @@ impl Progress {
             ..Progress::new(status.clone(), counters, last)
         }
     }
-    /// The group has the core of another era, which hears of the store's state anew.
+    /// Resets the progress for the core of a new era, which must be informed of the store's state again.
     pub fn restart(&mut self) {
         (self.applied_seen, self.observer, self.installing) = (Slot::ZERO, Observer::default(), None);
     }
@@ -87,8 +87,8 @@ impl Progress {
 }
 
 impl ReplicaAgent {
-    /// Tells the cores how far their stores have come. Returns how many have moved.
-    pub(super) fn hear_stores(&mut self, now: Instant) -> usize {
+    /// Reports the stores' progress to their cores. Returns how many have advanced.
+    pub(super) fn poll_stores(&mut self, now: Instant) -> usize {
         let (mut count, shard, all) = (0, &mut self.shard, &mut self.progress);
         self.applying.poll(|group| {
             let Some(progress) = all.get_mut(&group) else { return false };
@@ -126,16 +126,16 @@ impl ReplicaAgent {
         count
     }
 
-    /// The snapshot manager has made a received snapshot durable and handed it to the store.
+    /// Called when the snapshot manager has made a received snapshot durable and passed it to the store.
     pub(super) fn begin_install(&mut self, now: Instant, id: SnapshotId, bytes: u64, meta: SnapshotMeta) {
         if let Some(progress) = self.progress.get_mut(&id.group) {
             progress.installing = Some(Box::new((id, bytes, meta)));
             self.applying.insert(id.group);
-            self.hear_stores(now);
+            self.poll_stores(now);
         }
     }
 
-    /// Publishes the state of the groups that the last burst covered.
+    /// Publishes the state of the groups that the last turn covered.
     pub(super) fn publish(&mut self, now: Instant) {
         for index in 0..self.shard.settled().len() {
             self.publish_group(self.shard.settled()[index]);
@@ -168,7 +168,8 @@ impl ReplicaAgent {
         };
         let standing = invariants::with_canaries(replica.engine.standing(), self.shard.origin().node);
         let (status, is_changing) = (&progress.status, || replica.engine.is_transferring());
-        // Each era counts its terms anew, and replicas compare the leaders of equal terms.
+        // Terms restart in each era, and replicas compare the leaders of equal terms, so the era is added to
+        // the term.
         let term = standing.term.wrapping_add(u64::from(replica.era.number) << 48);
         if let Some(report) =
             progress.observer.observe(&ConsensusStatus { term, ..standing }, is_changing, &status.leaders)
@@ -202,7 +203,7 @@ impl ReplicaAgent {
         }
     }
 
-    /// Whether an orderly shutdown has nothing left to wait for.
+    /// Whether a graceful shutdown has nothing left to wait for.
     pub(super) fn is_drained(&self) -> bool {
         self.counted <= self.durable_seen
             && self.backlogs.is_empty()

@@ -8,11 +8,12 @@ use quorate_consensus::ProtocolExt;
 use quorate_core::base::{GroupId, Instant, Stamp};
 use quorate_core::machine::memory_alarm::Lacks;
 
-/// Groups go on growing until they have the vote.
+/// Higher than the limit for other votes, because groups keep growing until they get the alarm.
 const ALARMS_PER_PERIOD: usize = 4 * VOTES_PER_PERIOD;
 
 impl ReplicaAgent {
-    /// Votes in the next groups whose state has an older quota. They take turns, so those without a quorum hold up no others.
+    /// Votes in the next groups whose state has an older quota. Groups are visited round-robin, so those
+    /// without a quorum delay no others.
     pub(super) fn vote_for_quotas(&mut self, now: Instant) {
         let hosting = &mut self.hosting;
         let catalog = &hosting.groups.catalog;

@@ -6,8 +6,8 @@ use quorate_core::base::{Instant, NodeSet, Stamp};
 use quorate_runtime::io::Driver;
 use quorate_runtime::meter::Report;
 
-/// Reads the clock anew, because the turn's time may be older than a read and miss a pause of the process. Also returns since when it
-/// can be trusted.
+/// Reads the clock again, because the turn's time may be older than a read and miss a pause of the process.
+/// Also returns since when the clock can be trusted.
 pub(super) fn read(guard: &mut ClockGuard, driver: &dyn Driver) -> (Instant, Instant) {
     let wall_offset_ms = driver.clock().0.wrapping_sub(driver.now().millis()) as i64;
     let reading = Reading { suspended: driver.suspended(), wall_offset_ms };
@@ -16,7 +16,8 @@ pub(super) fn read(guard: &mut ClockGuard, driver: &dyn Driver) -> (Instant, Ins
 }
 
 impl ReplicaAgent {
-    /// Before the first step. The replicas keep promises even where leases are switched off, because other nodes may use them.
+    /// Must be called before the first step. Replicas keep their lease promises even if leases are off on
+    /// this node, because other nodes may use them.
     pub(super) fn start_read_modes(&mut self, driver: &dyn Driver) {
         read(&mut self.clock_guard, driver);
         self.shard.allow_leases(driver.now(), self.clock_guard.bounds.drift_percent);

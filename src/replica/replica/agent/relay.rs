@@ -25,7 +25,7 @@ impl ReplicaAgent {
         self.effects.outgoing.extend(to.iter().map(|to| Outgoing { to, group, message: message() }));
     }
 
-    /// Tells the snapshot manager of the cores that have found their own state to differ from a quorum's.
+    /// Notifies the snapshot manager of the cores that have found their state to differ from a quorum's.
     pub(super) fn relay_divergence(&mut self) {
         let reports = self.effects.faults.iter().filter_map(|fault| match fault.kind {
             FaultKind::StateDiverges { slot } => Some((fault.group, Keep::Report(Report::Diverged(slot)))),

@@ -1,4 +1,5 @@
-//! Takes the front end's batches. With several groups, a group that takes no more gets a backlog, so that it does not block the ring.
+//! Takes batches from the front end. With several groups, a group that is full gets a backlog, so that it
+//! does not block the ring.
 
 use super::moving::Path;
 use super::{ReplicaAgent, TURN_INPUTS_MAX};
@@ -36,7 +37,7 @@ impl ReplicaAgent {
         if self.following.is_witness {
             return self.shard.refuse(group, request, Failure::Witness);
         }
-        // Writes too, because their replies would come from the wrong state.
+        // Writes are refused too, because their replies would come from the wrong state.
         if self.progress.get(&group).is_some_and(|progress| progress.status.repairing.get() != 0) {
             return self.shard.refuse(group, request, Failure::Repairing);
         }
@@ -51,7 +52,8 @@ impl ReplicaAgent {
         }
     }
 
-    /// Whether an only group holds the front end back. Without a leader it fills its backlog first, so that stale reads get through.
+    /// Whether the node's only group applies backpressure to the front end. Without a leader, it fills its
+    /// backlog first, so that stale reads get through.
     fn blocks_ring(&self) -> bool {
         let Some(replica) = self.shard.replica(GROUP_ONE) else { return false };
         let is_backlog_full = || self.backlogs.get(&GROUP_ONE).is_some_and(|b| BACKLOG_MAX <= b.len());

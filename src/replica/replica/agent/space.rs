@@ -1,14 +1,17 @@
-//! A shard's part in keeping the disk's reserve (`groups::disk`).
+//! A shard's part in keeping a reserve of disk space (`groups::disk`). A disk is *short* while less than the
+//! reserve is free.
 
 use super::ReplicaAgent;
 use super::compaction::{GROUP_MARKERS_MAX, MARKERS_MAX, toward_snapshot};
 use crate::groups::Group;
 use quorate_core::base::{Instant, Slot, Stamp};
 
-/// On a short disk, a group takes a checkpoint after this many entries without commands. Ordered reads take space in the log too.
+/// On a short disk, a group takes a snapshot after this many entries without commands, because ordered reads
+/// take space in the log too.
 const ENTRIES_MAX: u64 = 128;
 
-/// Whether a group without new commands keeps entries that a checkpoint would free. Some protocols keep entries for lagging members.
+/// Whether a group without new commands keeps entries that a snapshot would free. Some protocols keep entries
+/// for lagging members.
 fn holds_log(group: &Group) -> bool {
     let applied = group.store.applied.get();
     let may_trail = 0 < applied && !group.class.protocol.capabilities().is_byzantine();
@@ -16,9 +19,10 @@ fn holds_log(group: &Group) -> bool {
 }
 
 impl ReplicaAgent {
-    /// Passes on at once what has changed about the disks, because a period of writes could use up a reserve. Returns how much that was.
+    /// Propagates changes of disk space immediately, because one period of writes could use up a reserve.
+    /// Returns 1 if there was a change.
     #[inline]
-    pub(super) fn hear_disks(&mut self, now: Instant, wall: Stamp) -> usize {
+    pub(super) fn poll_disks(&mut self, now: Instant, wall: Stamp) -> usize {
         let (log_space, news) = (self.observed.log_space.get(), self.disk_news.0.get());
         if (self.log_space_seen, self.disk_news.1) == (log_space, news) {
             return 0;
@@ -31,12 +35,12 @@ impl ReplicaAgent {
             self.review_memory(now, self.shard.majority_time.unwrap_or(wall));
         }
         if std::mem::replace(&mut self.disk_news.1, news) != news {
-            self.tell_short_members();
+            self.update_short_members();
         }
         1
     }
 
-    fn tell_short_members(&mut self) {
+    fn update_short_members(&mut self) {
         let hosting = &self.hosting;
         let (groups, storage) = (&hosting.groups, hosting.directory.storage());
         self.disk_news.0 = storage.disk.news.clone();
@@ -51,9 +55,10 @@ impl ReplicaAgent {
         }
     }
 
-    /// Tells the leaders which members' disks are short, and asks for the checkpoints that this node's disk or a peer's repair needs.
+    /// Tells the leaders which members' disks are short, and requests the snapshots that this node's disk or
+    /// a peer's repair needs.
     pub(super) fn review_disk(&mut self, now: Instant) {
-        self.tell_short_members();
+        self.update_short_members();
         let hosting = &mut self.hosting;
         let (groups, storage) = (&hosting.groups, hosting.directory.storage());
         let (is_short, can_store) = (storage.disk.is_short(), storage.disk.wants_snapshot());

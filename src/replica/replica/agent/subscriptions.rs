@@ -1,4 +1,4 @@
-//! Carries the messages by which nodes tell each other their numbers of subscribers. Only the first shard does.
+//! Carries the messages by which nodes exchange their subscriber counts. Only the first shard does this.
 
 use super::ReplicaAgent;
 use super::detection::outgoing;

@@ -1,29 +1,32 @@
-//! The replica agent's part in switching a group to the protocol that the catalog gives it.
+//! The replica agent's part in switching a group to the protocol that the catalog gives it. An *era* is the
+//! period in which a group runs one protocol.
 //!
-//! 1. The members vote for the next era in the group's log. The vote that completes a majority seals it (`machine::era`).
-//! 2. Each replica makes sure that it would reach the sealed state again after a restart, and says so.
-//! 3. The members agree that a quorum has done that (`replica::switch`).
-//! 4. A replica with the sealed state saves it as the first snapshot of the new era, and starts the new core from that. Any other starts
-//!    the new core without a state, and gets one by that protocol's state transfer.
+//! 1. The members vote for the next era in the group's log. The vote that completes a majority stops the log
+//!    at its *stop slot* (`machine::era`).
+//! 2. Each replica makes sure that it would reach the stopped state again after a restart, and reports that.
+//! 3. The members agree that a quorum has done so (`replica::switch`).
+//! 4. A replica with the stopped state saves it as the first snapshot of the new era, and starts the new core
+//!    from it. Any other replica starts the new core without a state, and gets one by that protocol's state
+//!    transfer.
 //!
-//! If the era has other members, the old ones take steps 1 to 3. One that leaves runs the old core until the move has ended, and one that
-//! joins begins at step 4.
+//! If the new era has different members, the old ones take steps 1 to 3. A member that leaves runs the old
+//! core until the move has ended, and one that joins begins at step 4.
 //!
-//! Messages and log records carry the tag of their era in the group id, so no core sees those of another.
+//! Messages and log records carry their era in the group id, so no core sees those of another era.
 //!
 //! Each risk is followed by its defence:
 //!
-//! - A batch is lost or applied twice. Sessions are part of the state. A void entry does not advance its session, and the origin submits it
-//!   again to the new core.
-//! - A message or log record of one protocol reaches the other. Both carry the era in the top 8 bits of the group id. Early messages of the
-//!   next era wait in a bounded buffer.
+//! - A batch is lost or applied twice. Sessions are part of the state. An entry after the stop slot does not
+//!   advance its session, and the origin submits it again to the new core.
+//! - A message or log record of one protocol reaches the other. Both carry the era in the top 8 bits of the
+//!   group id. Early messages of the next era wait in a bounded buffer.
 //! - A signature of an earlier era is replayed. Each era begins a new epoch.
-//! - Empty replicas form a quorum of the new protocol. No replica enters the era before a quorum is sealed durably. The others, with f
-//!   faulty ones, are no quorum.
-//! - A read misses a write of the new era. No replica leaves before a quorum is sealed, and a replica serves no lease reads once it has
-//!   seen a vote.
-//! - A node crashes at any step. At boot, the era of its snapshot and the tags in its log decide which core it runs
-//!   (`src/replica/replica/shard/eras.rs`). The members repeat their stages.
+//! - Empty replicas form a quorum of the new protocol. No replica enters the era before a quorum has stopped
+//!   durably. The others, together with f faulty ones, are not a quorum.
+//! - A read misses a write of the new era. No replica leaves before a quorum has stopped, and a replica
+//!   serves no lease reads once it has seen a vote.
+//! - A node crashes at any step. At startup, the era of its snapshot and the era tags in its log decide which
+//!   core it runs (`src/replica/replica/shard/eras.rs`). The members repeat their stages.
 
 use super::ReplicaAgent;
 use crate::groups::{Group, Groups, Start};
@@ -43,25 +46,26 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The switches that a shard begins on its own at one time. Writes pause only in those groups, and their snapshots share the disk.
-/// More than there are snapshot permits (`apply::permits`) would only wait with their logs sealed.
+/// The most switches that a shard initiates at one time. Writes pause only in those groups, and their
+/// snapshots share the disk. More switches than snapshot permits (`apply::permits`) would only wait with
+/// their logs stopped.
 const ACTIVE_MAX: usize = 4;
 /// How often a replica repeats its stage, its vote, and its request for a snapshot.
 const REPORT_EVERY: Duration = Duration::from_millis(100);
 const VOTE_EVERY: Duration = Duration::from_millis(500);
 const SNAPSHOT_EVERY: Duration = Duration::from_secs(5);
-/// How long a replica that may leave still tries to reach the seal.
+/// How long a replica that may leave still tries to reach the stop slot.
 const STOP_WAIT: Duration = Duration::from_millis(100);
-/// The messages of next eras that a shard holds, and their bytes.
+/// The most messages of upcoming eras that a shard buffers. `EARLY_BYTES_MAX` limits their bytes.
 const EARLY_MAX: usize = 1024;
 const EARLY_BYTES_MAX: usize = 16 << 20;
 
 /// The switches of a shard.
 #[derive(Default)]
 pub(super) struct Switches {
-    /// Some group has switched, or is to.
+    /// Whether any group has switched or is about to.
     has_eras: bool,
-    /// The directory has changed since the last turn.
+    /// Whether the directory has changed since the last turn.
     has_news: bool,
     active: SortedMap<GroupId, Switch>,
     queued: SortedSet<GroupId>,
@@ -70,39 +74,40 @@ pub(super) struct Switches {
     early_bytes: usize,
 }
 
-/// One replica's way into the next era.
+/// One replica's switch to the next era.
 struct Switch {
-    /// The group in that era.
+    /// The group in the next era.
     next: Arc<Group>,
     agreement: Agreement,
-    /// The stage that the members were told last, and when they are told again.
+    /// The stage last reported to the members, and when to report again.
     reported: (Option<Stage>, Instant),
-    /// The votes so far, and when the next is due.
+    /// The number of votes sent so far, and when the next is due.
     votes: (u32, Instant),
     /// When the store is next asked for the snapshot that the replica waits for.
     snapshot_at: Instant,
-    /// The ticket from which on the log reaches the seal.
+    /// The ticket at which the log durably reaches the stop slot.
     decisions: Option<Ticket>,
-    /// The ticket from which on the log says that the replica is ready.
+    /// The ticket at which the log durably records that the replica is ready.
     ready: Option<Ticket>,
     /// When the replica took its first step.
     begun: Option<Instant>,
     /// Since when the replica may leave.
     free_since: Option<Instant>,
-    /// When the next wait ends, be it the agreement's or `STOP_WAIT`.
+    /// When the next wait ends, either the agreement's grace period or `STOP_WAIT`.
     expiry: Option<Instant>,
-    /// Where the era begins, once the store was asked to go there, and the digest of that state.
+    /// The slot at which the era begins, once the store was asked to move there. `digest` is the digest of
+    /// that state.
     base: Option<Slot>,
     digest: Option<Digest>,
 }
 
 impl Switches {
-    /// The directory has changed.
+    /// Called when the directory has changed.
     pub fn follow(&mut self, groups: &Groups) {
         self.has_eras |= groups.catalog.classes.iter().any(|class| 0 < class.era.number);
         self.has_news = self.has_eras;
     }
-    /// A new replica has started in an era that its group is leaving.
+    /// Queues the switch of a new replica that has started in an era that its group is leaving.
     pub fn queue(&mut self, id: GroupId) {
         self.queued.insert(id);
     }
@@ -143,7 +148,8 @@ impl Switch {
         let class = next.class.switch_deciders();
         let mut agreement = Agreement::new(me, class.members, class.switch_quorum(), class.switch_faulty());
         if class.counts_regions() {
-            // A distant region learns of the seal late. If it is left behind, its clients lose the replies to their last writes.
+            // A distant region learns of the stop slot late. If it is left behind, its clients lose the
+            // replies to their last writes.
             agreement.extend_grace(next.waits().1 / 4);
         }
         let was_ready = next.handover.ready_for() == next.class.era.number;
@@ -176,7 +182,7 @@ impl Switch {
     fn unmark(&self) -> Option<Record> {
         self.ready.map(|_| Record::Drop { group: ready_marker(self.next.id, self.era()) })
     }
-    /// The seal that the store has reached, if the next era follows it.
+    /// The stop slot that the store has reached, if the next era follows it.
     fn stop_slot(&self) -> Option<Slot> {
         let state = self.next.handover.state();
         state.stop_slot.filter(|_| state.number + 1 == self.era())
@@ -197,7 +203,8 @@ fn next_era<'a, E: ProtocolExt>(id: GroupId, groups: &'a Groups, shard: &Shard<E
     group.previous.iter().chain([group]).find(|group| era < group.class.era.number)
 }
 
-/// Whether a message means something in one era only. Replies and comparisons are about the state, which outlives its era.
+/// Whether a message is valid in one era only. Replies and comparisons concern the state, which outlives its
+/// era.
 pub fn has_era(message: &Message) -> bool {
     match message {
         Message::Forward(message) => {
@@ -226,7 +233,7 @@ impl ReplicaAgent {
         }
     }
 
-    /// Tags the messages of a burst with the eras of their groups.
+    /// Tags the messages of a turn with the eras of their groups.
     #[inline]
     pub(super) fn tag_outgoing(&mut self) {
         if self.switches.has_eras {
@@ -249,7 +256,8 @@ impl ReplicaAgent {
         group.leaves_with_era().then_some(group.class.era.number)
     }
 
-    /// Takes a message about a group other than group 1. Returns it without its tag if it is for the present era.
+    /// Takes a message about a group other than group 1. Returns it without its era tag if it is for the
+    /// current era.
     pub(super) fn sort_by_era(&mut self, now: Instant, mut opened: Opened) -> Option<Opened> {
         let id = untagged(opened.group);
         if let Message::Forward(forward::Message::Admin { body }) = &opened.message {
@@ -295,7 +303,8 @@ impl ReplicaAgent {
         }
     }
 
-    /// Takes each switch as far as it can go. Call it first in a turn, when no output of a core is waiting.
+    /// Advances each switch as far as possible. Must be called first in a turn, when no output of a core is
+    /// waiting.
     #[inline]
     pub(super) fn advance_switches(&mut self, now: Instant, wall: Stamp) -> usize {
         let Switches { has_news, active, queued, .. } = &self.switches;
@@ -324,7 +333,7 @@ impl ReplicaAgent {
         let mut count = 0;
         for id in self.switches.active.keys().copied().collect::<Vec<_>>() {
             let mut switch = self.switches.active.remove(&id).expect("it was just listed");
-            // Either one or the other, because the old core's output must leave under the old tag.
+            // Never do both in one turn, because the old core's output must be sent with the old era tag.
             match self.start_of_era(now, &switch) {
                 Some(start) => {
                     self.enter_era(now, wall, &switch, start);
@@ -395,8 +404,8 @@ impl ReplicaAgent {
         has_acted
     }
 
-    /// Whether the seal still waits for a member that leaves. No core would take over its outstanding batches, so it reports its first
-    /// stage only when it has none.
+    /// Whether stopping the log must still wait for a leaving member. No new core would take over that
+    /// member's outstanding batches, so it reports its first stage only when it has none.
     fn is_leaver_draining(&self, now: Instant, switch: &mut Switch) -> bool {
         let (next, begun) = (&switch.next, *switch.begun.get_or_insert(now));
         let leaving = next.class.switch_deciders().members.without(next.class.members);
@@ -407,7 +416,8 @@ impl ReplicaAgent {
             }
     }
 
-    /// Makes sure that the replica would reach the seal again without its peers. Returns whether it has done anything.
+    /// Makes sure that the replica would reach the stop slot again without its peers. Returns whether it has
+    /// done anything.
     fn persist_stop(&mut self, now: Instant, switch: &mut Switch, stop_slot: Slot) -> bool {
         let (id, me) = (switch.next.id, self.shard.origin().node);
         let is_kept = match switch.decisions {
@@ -433,7 +443,8 @@ impl ReplicaAgent {
             let digest = switch.digest.filter(|_| base <= next.handover.saved())?;
             return Some(Some((next.handover.take_start(base)?, digest)));
         }
-        // Before a restart this replica may have reported the seal, so it first applies all that its log shows as decided.
+        // Before a restart this replica may have reported that it had stopped, so it first applies everything
+        // that its log shows as committed.
         let replica = self.shard.replica(next.id)?;
         let decided = if replica.capabilities.is_asynchronous() {
             replica.engine.last()

@@ -1,4 +1,4 @@
-//! The replica between rings that are full.
+//! Tests of the replica agent, mostly with full rings.
 
 use super::*;
 use crate::apply::group_tests::directory;
@@ -89,9 +89,9 @@ fn agent(shard: Shard<Engine>, ports: Ports, observed: ObservedState, status: Re
     ReplicaAgent::new(shard, ports, observed, status, node)
 }
 
-/// A group of one has nobody but its log to wait for.
+/// A group of one waits only for its log.
 #[test]
-fn what_need_not_be_durable_counts_at_once_and_an_orderly_end_waits_for_it() {
+fn volatile_records_count_immediately_but_a_graceful_shutdown_waits_for_them() {
     for is_volatile in [false, true] {
         let (observed, status) = (observed(is_volatile), ReplicaStatus::default());
         let (durable, drain) = (observed.durable.clone(), observed.drain.clone());
@@ -106,7 +106,7 @@ fn what_need_not_be_durable_counts_at_once_and_an_orderly_end_waits_for_it() {
         drain.set(1);
         agent.work(&mut driver);
         assert_eq!(status.drained.get(), u64::from(!is_volatile), "what was acknowledged is not written yet");
-        // Each answer of the log may be followed by another record.
+        // Each acknowledgement from the log may be followed by another record.
         for _ in 0..4 {
             durable.set(agent.shard.handed().0);
             agent.work(&mut driver);
@@ -115,10 +115,10 @@ fn what_need_not_be_durable_counts_at_once_and_an_orderly_end_waits_for_it() {
     }
 }
 
-/// The keeper waits until this replica has taken its answers, this replica has more errands than the keeper's ring holds: one of them
-/// must listen, and it is this one.
+/// The snapshot manager blocks until the replica takes its results, while the replica has more requests than
+/// the manager's ring holds. The replica must keep taking results, or both would deadlock.
 #[test]
-fn the_keepers_answers_are_taken_although_its_errands_wait() {
+fn snapshot_manager_results_are_taken_while_its_requests_wait() {
     let (mut answer, kept) = ring(4);
     let (keeps, _requests) = ring(4);
     let mut agent = agent(shard(3), ports(kept, keeps), observed(false), ReplicaStatus::default());

@@ -1,7 +1,7 @@
-//! Tells followers of a commit at once while the transactions of several nodes use a partition.
+//! Announces commits to followers immediately while the transactions of several nodes use a partition.
 //!
-//! A coordinator learns from its node's replica that its locks are free. Only the origin of an entry usually hears of its commit at once,
-//! so a waiting coordinator would stand still until the next heartbeat.
+//! A coordinator learns from its node's replica that its locks are free. Usually only the origin of an entry
+//! hears of its commit immediately, so a waiting coordinator would stall until the next heartbeat.
 
 use crate::replica::group::GroupReplica;
 use quorate_consensus::{Outbox, ProtocolExt};

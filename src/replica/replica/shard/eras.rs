@@ -1,4 +1,6 @@
-//! The shard's part in switching protocols: it replaces a group's core, and keeps each core from the input of other eras.
+//! The shard's part in a protocol switch: replaces a group's core, and keeps the input of other eras away
+//! from each core. An *era* is the period in which a group runs one protocol, and its log ends at a *stop
+//! slot*.
 
 use super::Shard;
 use crate::replica::group::GroupReplica;
@@ -13,15 +15,17 @@ use std::ops::Range;
 /// The era of a group's core.
 pub(in crate::replica) struct ReplicaEra {
     pub number: u32,
-    /// The slots that can belong to it.
+    /// The slots that can belong to this era.
     slots: Range<Slot>,
-    /// The store has no state of this era yet, so the replica only waits for a state transfer.
+    /// Whether the store has no state of this era yet, so that the replica only waits for a state transfer.
     pub is_empty: bool,
-    /// The log may be sealed. Only the store knows whether a batch has taken effect, and leases are not used.
+    /// Whether the log may have reached its stop slot. If so, only the store knows whether a batch has taken
+    /// effect, and leases are not used.
     is_closing: bool,
-    /// The store has reported the seal, so this node's batches wait for the next core.
+    /// Whether the store has reported the stop slot, so that this node's batches wait for the next core.
     pub is_stopped: bool,
-    /// The last slot that was passed to the store, and whether the core had committed more after its last burst.
+    /// The last slot that was passed to the store. `has_backlog` is set if the core had committed more after
+    /// its last turn.
     delivered: Slot,
     has_backlog: bool,
     /// The attempt of this node's vote for the next era, while it waits to be sent.
@@ -29,7 +33,7 @@ pub(in crate::replica) struct ReplicaEra {
     has_voted: bool,
     /// The members that are known to run this era.
     entered: NodeSet,
-    /// Read indexes that may lie behind the seal, until the store has reached them.
+    /// Read indexes that may be after the stop slot, held until the store has reached them.
     reads: Vec<ReadAt>,
 }
 
@@ -51,7 +55,7 @@ impl ReplicaEra {
         }
     }
 
-    /// Whether the core may hear of a state or a snapshot at `slot`.
+    /// Whether the core may be informed of a state or a snapshot at `slot`.
     #[inline]
     pub fn has(&self, slot: Slot) -> bool {
         !self.is_empty && self.slots.contains(&slot)
@@ -67,7 +71,7 @@ impl ReplicaEra {
         !self.is_closing
     }
 
-    /// An entry goes to the store.
+    /// Records that an entry is passed to the store.
     #[inline]
     pub(super) fn note_delivered(&mut self, entry: &Entry, me: NodeId) {
         self.delivered = entry.slot;
@@ -89,14 +93,16 @@ impl ReplicaEra {
 }
 
 impl<E: ProtocolExt> GroupReplica<E> {
-    /// Ends a burst. The seal may be among the entries that the core has committed and not yet delivered.
+    /// Called at the end of a turn. The stop slot may be among the entries that the core has committed but
+    /// not yet delivered.
     #[inline]
     pub(super) fn note_backlog(&mut self) {
         self.era.has_backlog = self.era.delivered.max(self.applied) < self.engine.commit();
     }
 
-    /// Keeps only the read indexes that are known to lie before the seal. The next core answers the others. If it has other members,
-    /// the quorums of the two eras need not share a correct one, so this core could miss its writes.
+    /// Keeps only the read indexes that are known to be before the stop slot. The next core answers the other
+    /// reads. If the next era has different members, the two eras' quorums need not share a correct member,
+    /// so this core could miss the next era's writes.
     #[inline]
     pub(super) fn hold_reads_at_stop(&mut self, granted: &mut Vec<ReadAt>) {
         if self.era.is_closing && self.capabilities.changes_keys_by_era() {
@@ -137,7 +143,8 @@ impl<E: ProtocolExt> Shard<E> {
         };
     }
 
-    /// The store is at `state`, and has applied this node's batches up to `settled`. Call it before `applied`.
+    /// Records that the store is at `state`, and has applied this node's batches up to `settled`. Must be
+    /// called before `applied`.
     #[inline]
     pub(in crate::replica) fn follow_store(&mut self, group: GroupId, state: EraState, settled: u64) {
         let Some(replica) = self.replicas.get_mut(&group) else { return };
@@ -173,15 +180,16 @@ impl<E: ProtocolExt> Shard<E> {
         self.outbox.last_ticket()
     }
 
-    /// The store is about to begin the next era at `base`, which the present core must not hear of.
+    /// Hides the slots from `base` on from the current core, because the store is about to begin the next era
+    /// there.
     pub(in crate::replica) fn end_era_before(&mut self, group: GroupId, base: Slot) {
         if let Some(replica) = self.replicas.get_mut(&group) {
             replica.era.slots.end = base;
         }
     }
 
-    /// Gives the group the core of another era, which has replayed `records`. Outstanding requests go to the new core. Call it between
-    /// two bursts, and then `set_era`.
+    /// Gives the group the core of another era, which has replayed `records`. Outstanding requests go to the
+    /// new core. Must be called between two turns, and be followed by `set_era`.
     pub(in crate::replica) fn replace_core(
         &mut self,
         group: GroupId,
@@ -192,13 +200,15 @@ impl<E: ProtocolExt> Shard<E> {
         old.fold_timings(&mut self.past_timings);
         self.gate.forget(group);
         self.offload.iter_mut().for_each(|offload| offload.forget(group));
-        // The new log exists before the old one goes, so a restart never runs the old era without its records.
+        // The new log is created before the old one is dropped, so a restart never runs the old era without
+        // its records.
         self.log(records.into_iter().chain([Record::Drop { group: self.log_id(group) }]));
         self.add_with(group, engine, members, memory_max);
         self.replicas.get_mut(&group).expect("it was just added").take_requests_of(old);
     }
 
-    /// A member has entered the era of this core. It has dropped what was sent to it long before that.
+    /// Records that a member has entered this core's era. The member may have dropped earlier messages, so
+    /// the core resends them.
     pub(in crate::replica) fn note_entered(&mut self, now: Instant, group: GroupId, peer: NodeId) {
         let replica = self.replicas.get_mut(&group).filter(|replica| replica.members().contains(peer));
         if replica.is_some_and(|replica| replica.era.entered.insert(peer)) {
@@ -206,7 +216,7 @@ impl<E: ProtocolExt> Shard<E> {
         }
     }
 
-    /// Wakes a new or idle core, which would otherwise take its time to elect a leader.
+    /// Wakes a new or idle core, which would otherwise delay electing a leader.
     pub(in crate::replica) fn wake(&mut self, now: Instant, group: GroupId) {
         self.step(now, group, |_| Input::Wake);
     }

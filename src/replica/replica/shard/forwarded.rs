@@ -11,7 +11,7 @@ use quorate_core::limits;
 use quorate_core::wire::hop::{Answer, Decided, Failure, Outgoing};
 use quorate_core::wire::{Batch, forward};
 
-/// Takes a batch's group and commands, and why it has failed.
+/// A callback that gets a refused batch's group, its commands and the failure.
 pub(crate) type CountRefusal = Box<dyn Fn(GroupId, &[u8], Failure) + Send>;
 
 impl<E: ProtocolExt> Shard<E> {

@@ -25,7 +25,8 @@ impl<E: ProtocolExt> Shard<E> {
             self.yield_again_at = now.after(YIELD_AGAIN_AFTER);
         }
         for GroupReplica { engine, .. } in self.replicas.values_mut() {
-            // An ineligible leader asks each member once, and one may have been drained or stopping then. This makes it forget them.
+            // An ineligible leader asks each member only once, and a member may have been drained or stopping
+            // at the time. Toggling eligibility makes it ask again.
             if yields_again && !engine.is_transferring() {
                 engine.set_eligible(true);
             }

@@ -1,4 +1,5 @@
-//! Sends the markers of a compaction or a checkpoint, and those that advance the log's time for a read.
+//! Sends *markers*: log entries without client commands, which drive a compaction or a snapshot, or advance
+//! log time for a read.
 
 use super::Shard;
 use crate::replica::group::GroupReplica;
@@ -9,11 +10,11 @@ use quorate_core::wire::Entry;
 use quorate_core::wire::compaction::Marker;
 use std::ops::Range;
 
-/// The markers of a group that are sent at a time. They share their node's queue at the leader with the clients' batches, and a PBFT
-/// primary serves every node slowly while one has more than 64 batches open.
+/// The most markers of a group in flight. They share their node's queue at the leader with the clients'
+/// batches, and a PBFT primary serves every node slowly while one has more than 64 batches outstanding.
 const WINDOW: u64 = 12;
 
-/// The kind of the markers that are requested together with this one.
+/// The kind of the remaining markers of a request that begins with `first`.
 fn follower_of(first: Marker) -> Marker {
     if first == Marker::Purge { first } else { Marker::Padding }
 }
@@ -21,9 +22,10 @@ fn follower_of(first: Marker) -> Marker {
 /// A replica's markers, which are sent one window after another.
 #[derive(Default)]
 pub(in crate::replica) struct Markers {
-    /// The first of the unsent markers, and the numbers of all.
+    /// The kind of the first unsent marker, and the numbers of all unsent markers.
     unsent: Option<(Marker, Range<u64>)>,
-    /// The first has just been requested, and does not wait for the window. It also takes the place of markers that were lost.
+    /// Whether the first marker has just been requested. It then does not wait for the window, and also
+    /// replaces markers that were lost.
     is_new: bool,
     /// The number of the last marker of the window in flight.
     awaited: Option<u64>,
@@ -34,13 +36,13 @@ impl Markers {
         (self.unsent, self.is_new) = (Some((first, numbers)), true);
     }
 
-    /// Whether some may be sent now.
+    /// Whether any marker may be sent now.
     #[inline]
     pub fn is_due(&self) -> bool {
         self.unsent.is_some() && (self.is_new || self.awaited.is_none())
     }
 
-    /// Takes a decided entry of this node.
+    /// Processes a committed entry of this node.
     #[inline]
     pub fn decided(&mut self, entry: &Entry) {
         self.awaited.take_if(|last| {
@@ -48,7 +50,7 @@ impl Markers {
         });
     }
 
-    /// Takes those that are due.
+    /// Takes the markers that are due.
     fn take(&mut self) -> Option<(Marker, Range<u64>)> {
         let (first, Range { start, end }) = self.unsent.take()?;
         let rest = end.min(start + if self.awaited.is_none() { WINDOW } else { 1 });
@@ -59,7 +61,8 @@ impl Markers {
 }
 
 impl<E: ProtocolExt> GroupReplica<E> {
-    /// Like votes, they go as retries. They are dropped if there is no node to send them to.
+    /// Dispatches the markers that are due. Like votes, they are sent as retries. They are dropped if there
+    /// is no node to send them to.
     #[cold]
     pub(super) fn take_markers(&mut self, dispatches: &mut Vec<Dispatch>) {
         let Some(((first, numbers), to)) = self.markers.take().zip(self.proposer()) else {
@@ -73,12 +76,14 @@ impl<E: ProtocolExt> GroupReplica<E> {
 }
 
 impl<E: ProtocolExt> Shard<E> {
-    /// Every later marker has at least this sequence number, and every earlier one a lower.
+    /// The sequence number that separates past from future markers: every later marker has at least this
+    /// number, and every earlier one a lower number.
     pub(in crate::replica) fn next_marker(&self) -> u64 {
         Marker::Purge.batch(self.origin(), self.markers + 1).sequence
     }
 
-    /// Sends a marker whose number is at least `requested`, by which the store knows that it was stamped after that instant.
+    /// Sends a marker whose number is at least `requested`, which shows the store that the marker was
+    /// timestamped after that instant.
     pub(in crate::replica) fn advance_log_time(&mut self, now: Instant, group: GroupId, requested: Instant) {
         self.markers = self.markers.max(requested.0);
         let Some(replica) = self.replicas.get_mut(&group) else { return };
@@ -89,7 +94,8 @@ impl<E: ProtocolExt> Shard<E> {
         self.send_markers(now, group, (first, count), None);
     }
 
-    /// Sends `first`, and its followers up to `count` markers. The log is to lose its entries up to `trim_to`.
+    /// Sends `count` markers, beginning with one of kind `first`. Asks the log to drop its entries up to
+    /// `trim_to`.
     pub(in crate::replica) fn send_markers(
         &mut self,
         now: Instant,

@@ -1,4 +1,4 @@
-//! What a shard tells the core of an eventual group: its hosts, its removal, and the time.
+//! Gives the core of an eventual group its hosts, its removal and the time.
 
 use super::Shard;
 use crate::replica::group::GroupReplica;
@@ -9,7 +9,7 @@ use quorate_core::base::{GroupId, Instant, NodeId, NodeSet, Stamp};
 use quorate_core::wire::crdt::Packet;
 
 impl<E: ProtocolExt> Shard<E> {
-    /// `placement` is that of the catalog that was logged last.
+    /// Sets the hosts of an eventual group. `placement` must come from the catalog that was logged last.
     pub(crate) fn set_hosts(&mut self, group: GroupId, placement: &Placement) {
         if let Some(replica) =
             self.replicas.get_mut(&group).filter(|replica| replica.capabilities.is_eventual())
@@ -35,8 +35,9 @@ impl<E: ProtocolExt> Shard<E> {
 }
 
 impl<E: ProtocolExt> GroupReplica<E> {
-    /// The log's time runs on while it is ahead of the corrected `clock`, unless `ceiling` proves it wrong.
-    pub(super) fn tell_time(&mut self, now: Instant, clock: Stamp, ceiling: Option<Stamp>, out: &mut Outbox) {
+    /// Gives the core the time. Log time keeps advancing while it is ahead of the corrected `clock`, unless
+    /// `ceiling` proves it wrong.
+    pub(super) fn set_time(&mut self, now: Instant, clock: Stamp, ceiling: Option<Stamp>, out: &mut Outbox) {
         let bounds = ceiling.map(|ceiling| TimeBounds { earliest: clock, latest: clock.max(ceiling) });
         if bounds.is_some_and(|bounds| bounds.is_exceeded_by(self.time.timestamp(now, clock))) {
             self.time = Default::default();

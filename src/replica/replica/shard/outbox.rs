@@ -23,7 +23,7 @@ impl<E: ProtocolExt> Shard<E> {
         let me = self.options.me;
         let mut sendable = std::mem::take(&mut self.sendable);
         for Send { group, to, message, .. } in sendable.drain(..) {
-            // It was held in the gate while its group was dropped.
+            // The message was held in the gate while its group was dropped.
             if group != GROUP_ONE && !self.replicas.contains_key(&group) {
                 continue;
             }

@@ -1,15 +1,19 @@
-//! Keeps a long command from costing an election, or failing the requests that wait behind it.
+//! Keeps a long command from causing an election, or from failing the requests that wait behind it.
 //!
-//! A replica that shares the store's thread is silent while a command runs. Followers usually learn of a commit from the next message, so
-//! they would wait for the silent leader, replace it, and only then pause in their turn. Instead:
+//! A replica that shares the store's thread is silent while a command runs. Followers usually learn of a
+//! commit from the next message, so they would time out on the silent leader, replace it, and only then pause
+//! themselves. Instead:
 //!
-//! 1. A leader announces the commit of an entry that may take long, before its store gets it. So all replicas pause together.
-//! 2. After a pause, a shard gives its peers as long again to finish. Meanwhile it suspects no leader and lets no request expire.
+//! 1. A leader announces the commit of an entry that may take long before its store gets the entry, so all
+//!    replicas pause together.
+//! 2. After a pause, a shard gives its peers the same time again to finish. Meanwhile it suspects no leader
+//!    and lets no request expire.
 //!
-//! With the store on another thread, messages go on. But a Byzantine-tolerant group orders only a window of slots beyond its last
-//! checkpoint, which needs the stores. So the second rule holds for the pauses of its store.
+//! With the store on another thread, messages keep flowing. But a Byzantine-tolerant group orders only a
+//! window of slots beyond its last checkpoint, and checkpoints need the stores. So the second rule also
+//! applies to pauses of such a group's store.
 //!
-//! Only timeouts move. Leases and staleness bounds count the whole pause.
+//! Only timeouts are extended. Leases and staleness bounds count the whole pause.
 
 use super::Shard;
 use crate::replica::group::GroupReplica;
@@ -21,7 +25,7 @@ use std::time::Duration;
 
 /// A batch of this size may take long whatever its commands are.
 const LONG_BATCH_BYTES: usize = 512 << 10;
-/// The commands of a smaller store are not examined, because none finds much data.
+/// In a store smaller than this, commands are not examined, because none can touch much data.
 const LARGE_STORE_BYTES: u64 = 2 << 20;
 /// A series of pauses postpones timeouts by at most this after the first, so that a shard that is always busy still notices failures.
 const GRACE_MAX: Duration = Duration::from_secs(10);
@@ -30,11 +34,12 @@ const STORE_PAUSE_MIN: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 pub(in crate::replica) struct Pauses {
-    /// An entry that may take long is committed. The host sends the messages first, and then clears this.
+    /// Whether an entry that may take long is committed. The agent sends the messages first, and then clears
+    /// this.
     pub is_imminent: bool,
-    /// The store shares its thread with no agent that heartbeats and votes pass through.
+    /// Whether the store runs on a different thread from all agents that carry heartbeats and votes.
     pub is_store_apart: bool,
-    /// The end and the length of the first pause of the current series.
+    /// When the first pause of the current series ended. `first` is its length.
     since: Instant,
     first: Duration,
     until: Instant,
@@ -45,7 +50,7 @@ impl<E: ProtocolExt> Shard<E> {
         self.pauses.is_store_apart = is_apart;
     }
 
-    /// The thread has been busy for `pause`. Timeouts were last checked at `checked`.
+    /// Extends the timeouts after the thread was busy for `pause`. Timeouts were last checked at `checked`.
     pub(crate) fn resume(&mut self, now: Instant, pause: Duration, checked: Instant) {
         let Pauses { since, first, until, .. } = &mut self.pauses;
         // Short pauses must not use up the allowance of a long one.
@@ -75,7 +80,8 @@ impl<E: ProtocolExt> GroupReplica<E> {
         }
     }
 
-    /// Returns whether this burst has committed an entry that may take long, and for which peers need this replica's messages.
+    /// Returns whether this turn has committed an entry that may take long, and for which peers need this
+    /// replica's messages.
     #[inline]
     pub(super) fn announce_long_entries(&mut self, now: Instant, out: &mut Outbox) -> bool {
         let is_long = |batch: &[u8]| {
@@ -93,7 +99,8 @@ impl<E: ProtocolExt> GroupReplica<E> {
     }
 }
 
-/// Whether the time of a command can grow with the stored data. A false alarm costs one message per follower.
+/// Whether the batch has a command whose duration can grow with the stored data. A false positive costs one
+/// message per follower.
 fn has_long_command(batch: &[u8], is_nested: bool) -> bool {
     const EXEC: u8 = Op::Exec as u8;
     const ONCE: u8 = Op::Once as u8;

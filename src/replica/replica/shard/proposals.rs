@@ -103,7 +103,7 @@ impl<E: ProtocolExt> Shard<E> {
         }
         self.outbox.enter(group);
         if replica.capabilities.is_eventual() {
-            replica.tell_time(now, self.majority_time.unwrap_or(clock), self.clock_ceiling, &mut self.outbox);
+            replica.set_time(now, self.majority_time.unwrap_or(clock), self.clock_ceiling, &mut self.outbox);
         }
         let growth = batch.growth;
         let bytes = batch.body.len();

@@ -9,7 +9,8 @@ use quorate_core::machine::memory_alarm::Alarm;
 use quorate_core::machine::quota::Quota;
 
 impl<E: ProtocolExt> GroupReplica<E> {
-    /// This node's vote, once there is a node to send it to. It goes as a retry, so that all replicas suspect a dead primary.
+    /// This node's quota vote, once there is a node to send it to. It is sent as a retry, so that all
+    /// replicas suspect a dead primary.
     #[inline]
     pub(super) fn take_quota_vote(&mut self) -> Option<Dispatch> {
         let (quota, to) = (self.quota_vote?, self.proposer()?);
@@ -32,7 +33,7 @@ impl<E: ProtocolExt> Shard<E> {
         self.wake(now, group);
     }
 
-    /// The same for this node's alarm.
+    /// Like `vote_for_quota`, for this node's alarm.
     pub(in crate::replica) fn vote_for_alarm(&mut self, now: Instant, group: GroupId, alarm: Alarm) {
         self.replicas.entry(group).and_modify(|replica| replica.alarm_vote = Some(alarm));
         self.wake(now, group);

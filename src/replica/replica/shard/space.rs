@@ -1,4 +1,5 @@
-//! Keeps the last free space of the disks for batches that add no data.
+//! Reserves the last free disk space for batches that add no data. A disk is *short* while less than its
+//! reserve is free.
 
 use super::Shard;
 use crate::groups::disk::adds_data;
@@ -7,7 +8,8 @@ use quorate_consensus::{LogSpace, ProtocolExt};
 use quorate_core::base::{GroupId, NodeSet};
 
 impl<E: ProtocolExt> GroupReplica<E> {
-    /// Whether a batch adds data while this node's disk is short, or those of a quorum are.
+    /// Whether a batch must be refused because it adds data while this node's disk is short, or too many
+    /// members' disks are.
     #[inline]
     pub(in crate::replica) fn lacks_space_for(&self, log_space: u64, growth: u64, body: &[u8]) -> bool {
         (log_space < LOG_SPACE_MIN || self.is_quorum_short()) && adds_data(growth, body)
@@ -27,9 +29,11 @@ impl<E: ProtocolExt> GroupReplica<E> {
 }
 
 impl<E: ProtocolExt> Shard<E> {
-    /// While a member is short, those that cannot be reached count as short too, because the quorum has no space from them.
+    /// Sets the members whose disks are short. While any member is short, unreachable members count as short
+    /// too, because their space is of no use to the quorum.
     ///
-    /// A short member gives up leadership only while the others can go on. Otherwise it would pass from one to the next for ever.
+    /// A short member gives up leadership only while the others can form a quorum. Otherwise leadership would
+    /// pass from one to the next forever.
     pub(in crate::replica) fn set_short_members(
         &mut self,
         group: GroupId,

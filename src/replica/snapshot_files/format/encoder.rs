@@ -11,26 +11,27 @@ use std::rc::Rc;
 
 /// The choice between full and delta is made from this many first bytes. Keys are hashed to buckets, so those are a fair sample.
 const SAMPLE_BYTES: usize = 1 << 20;
-/// A smaller snapshot is no base for a delta, which would save a few blocks at most.
+/// A smaller snapshot is not used as the base of a delta, which would save a few blocks at most.
 const BASE_BYTES_MIN: u64 = 64 << 10;
-/// A shorter unchanged stretch is written again, because describing the copy would cost about as much.
+/// A shorter unchanged range is written again, because describing the copy would cost about as much.
 const COPY_BYTES_MIN: usize = 64;
 
 /// What a later snapshot needs to be a delta on this one.
 pub struct Baseline {
     slot: Slot,
     checksum: Digest,
-    /// Its length. Of a checkpoint, that of the full one in its chain.
+    /// The snapshot's length. For a snapshot with stubs, the length of the full file in its chain.
     bytes: u64,
-    /// The files of its chain, and their literal bytes.
+    /// The number of files in its chain. `literal_bytes` is the sum of their literal bytes.
     files: usize,
     literal_bytes: u64,
-    /// `None` for a checkpoint, whose store knows what has changed.
+    /// `None` for a snapshot with stubs, because the store then knows what has changed.
     fingerprints: Option<Fingerprints>,
 }
 
 impl Baseline {
-    /// That of a checkpoint with the length of its full file, and that of all its files. `None` if the next must be full.
+    /// The baseline of a snapshot with stubs, given the length of its full file and of all its files. `None`
+    /// if the next snapshot must be full.
     pub(super) fn with_stubs(
         slot: Slot,
         checksum: Digest,
@@ -64,7 +65,7 @@ pub struct Encoder {
     packer: Packer,
     /// `None` before the first bytes.
     uses_stubs: Option<bool>,
-    /// It is a delta on another checkpoint than the base.
+    /// Whether the snapshot is a delta on a different snapshot than the given base.
     pub lacks_base: bool,
 }
 
@@ -76,7 +77,7 @@ struct Packer {
     layout: Layout,
     /// The literal bytes that are in no block yet.
     literals: Vec<u8>,
-    /// The offset in the base of the unchanged stretch that is too short for a copy so far, and its bytes.
+    /// An unchanged range that is still too short for a copy: its offset in the base, and its bytes.
     short: (u64, Vec<u8>),
     output: Vec<u8>,
 }
@@ -125,7 +126,7 @@ impl Encoder {
         std::mem::take(&mut self.packer.output)
     }
 
-    /// Takes back the memory of the last output.
+    /// Reuses the buffer of the last output.
     pub fn reuse(&mut self, mut output: Vec<u8>) {
         output.clone_from(&self.packer.output);
         self.packer.output = output;
@@ -194,7 +195,7 @@ impl Packer {
         match from {
             Some(from) => self.unchanged(from, piece),
             None => {
-                self.give_up_short();
+                self.flush_short_range();
                 self.literal(piece);
             }
         }
@@ -202,7 +203,7 @@ impl Packer {
 
     fn unchanged(&mut self, from: u64, piece: &[u8]) {
         if self.short.0 + self.short.1.len() as u64 != from {
-            self.give_up_short();
+            self.flush_short_range();
         }
         let (layout, (_, short)) = (&mut self.layout, &self.short);
         let (from, length) = (from - short.len() as u64, short.len() + piece.len());
@@ -221,7 +222,7 @@ impl Packer {
         self.short.1.clear();
     }
 
-    fn give_up_short(&mut self) {
+    fn flush_short_range(&mut self) {
         if self.short.1.is_empty() {
             return;
         }

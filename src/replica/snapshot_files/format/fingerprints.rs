@@ -7,17 +7,17 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 
-/// A bucket with more pieces than this is searched through a map.
+/// A bucket with more fingerprints than this is searched through a map.
 const SCANNED_MAX: usize = 32;
 
 /// The key is secret and differs in each process, so no client can choose a value that collides with the one that it replaces.
 static KEY: LazyLock<(u64, u64)> =
     LazyLock::new(|| (RandomState::new().hash_one(0), RandomState::new().hash_one(1)));
 
-/// The hash and length of a piece of a snapshot: a record, a field or a bucket's header.
+/// The hash and length of one item of a snapshot: a record, a field or a bucket's header.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct Fingerprint {
-    /// In halves, so that a fingerprint takes 12 bytes.
+    /// Stored in two halves, so that a fingerprint takes 12 bytes.
     hash: [u32; 2],
     length: u32,
 }
@@ -31,7 +31,7 @@ impl Fingerprint {
 
 struct Bucket {
     number: u32,
-    /// The count of its pieces, and the index of the first.
+    /// The number of the bucket's items. `first` is the index of the first.
     count: u32,
     first: usize,
     /// Its offset in the snapshot.
@@ -42,12 +42,12 @@ struct Bucket {
 #[derive(Default)]
 pub(super) struct Fingerprints {
     pieces: Vec<Fingerprint>,
-    /// By rising number, once finished.
+    /// In ascending order of bucket number, once finished.
     buckets: Vec<Bucket>,
 }
 
 impl Fingerprints {
-    /// Adds the piece at offset `at`. The pieces of a bucket are adjacent.
+    /// Adds the item at offset `at`. The items of a bucket must be adjacent.
     pub fn push(&mut self, number: u32, at: u64, piece: Fingerprint) {
         match self.buckets.last_mut().filter(|bucket| bucket.number == number) {
             Some(bucket) => bucket.count += 1,
@@ -65,21 +65,21 @@ impl Fingerprints {
     }
 }
 
-/// Finds the pieces of a new snapshot in an older one.
+/// Finds the items of a new snapshot in an older one.
 #[derive(Default)]
 pub(super) struct Search {
     /// The bucket that is being searched.
     number: Option<u32>,
     pieces: std::ops::Range<usize>,
     at: u64,
-    /// The index and offset of the piece after the last match, which is the likeliest to match next.
+    /// The index and offset of the item after the last match, which is the most likely to match next.
     next: (usize, u64),
-    /// The indexes and offsets of a large bucket's pieces, from its first miss on.
+    /// The indexes and offsets of a large bucket's items. Built at the first miss.
     map: HashMap<Fingerprint, (usize, u64)>,
 }
 
 impl Search {
-    /// The offset of an equal piece in the same bucket of `base`.
+    /// The offset of an equal item in the same bucket of `base`.
     pub fn find(&mut self, base: &Fingerprints, number: u32, piece: Fingerprint) -> Option<u64> {
         if self.number != Some(number) {
             let found = base.buckets.binary_search_by_key(&number, |bucket| bucket.number).ok();

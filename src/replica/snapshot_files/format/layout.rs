@@ -42,7 +42,7 @@ pub(super) struct Layout {
     pub bytes: u64,
     pub literal_bytes: u64,
     blocks: Vec<Block>,
-    /// By rising `at`, without overlap.
+    /// In ascending order of `at`, without overlap.
     pub copies: Vec<Copied>,
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct Block {
 }
 
 impl Block {
-    /// The blocks of a packed file, whose other bytes are verified.
+    /// Lists the blocks of a packed file, after verifying the rest of the file.
     pub fn list(path: &Path) -> io::Result<Vec<Block>> {
         let file = File::open(path)?;
         Ok(Layout::read(&file, file.size()?)?.0.blocks)
@@ -69,10 +69,10 @@ impl Block {
     }
 }
 
-/// A stretch of the snapshot that comes from the base.
+/// A range of the snapshot that is copied from the base.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Copied {
-    /// Its offset in this snapshot, and in the base.
+    /// The offset in this snapshot. `from` is the offset in the base.
     pub at: u64,
     pub from: u64,
     pub length: u64,

@@ -1,12 +1,15 @@
-//! Snapshots as they are stored. A [`Reader`] returns the bytes that the state machine wrote, whatever form the file has.
+//! The file formats of snapshots. A [`Reader`] returns the bytes that the state machine wrote, whatever form
+//! the file has.
 //!
-//! A *plain* file holds those bytes. A *packed* file holds them compressed, and needs feature level 3. A packed file is either *full*, or a
-//! *delta* that copies unchanged stretches from its *base*, the snapshot before it. A delta and its bases down to a full file are a *chain*.
+//! A *plain* file holds those bytes. A *packed* file holds them compressed, and needs feature level 3. A
+//! packed file is either *full*, or a *delta* that copies unchanged ranges from its *base*, the snapshot
+//! before it. A delta and its bases down to a full file are a *chain*.
 //!
-//! The delta of a checkpoint copies nothing. It holds the changed records, which a reader merges with those of its bases.
+//! A snapshot *with stubs* refers to long values on disk instead of containing them. Its delta copies
+//! nothing, but holds the changed records, which a reader merges with those of its bases.
 //!
 //! - `layout`: the bytes of a packed file.
-//! - `encoder`: makes a packed file, and chooses between full and delta.
+//! - `encoder`: creates a packed file, and chooses between full and delta.
 //! - `fingerprints`: finds the unchanged records without reading the base.
 //! - `reader`: reads any file at any offset.
 
@@ -27,7 +30,8 @@ use quorate_core::wire::hop::SnapshotId;
 
 /// The most files in a chain.
 const CHAIN_FILES_MAX: usize = 16;
-/// The same for a checkpoint. So a full one adds at most a 64th of its size to each delta.
+/// The most files in a chain of snapshots with stubs. Amortized, a full one adds at most a 64th of its size
+/// to each delta.
 pub(crate) const STUB_CHAIN_FILES_MAX: usize = 64;
 /// The bytes of the magic and the id, with which plain and packed files begin.
 const ID_BYTES: usize = 36;

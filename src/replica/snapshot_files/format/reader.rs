@@ -22,21 +22,20 @@ const CACHED_BLOCKS_MAX: usize = 256;
 pub struct Reader {
     id: SnapshotId,
     bytes: u64,
-    /// The snapshot's own file, then its bases.
+    /// The snapshot's own file, followed by its bases.
     parts: Vec<Part>,
     form: Form,
     /// The offset of the next sequential read.
     position: u64,
-    /// Set for the delta of a checkpoint.
+    /// Set for a delta with stubs.
     merge: Option<Box<Merge>>,
-    /// That of the own file, if it is a packed checkpoint.
+    /// The checksum of the snapshot's own file, if it is packed and uses stubs.
     checksum: Option<Digest>,
 }
 
 /// One of the files that hold a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Part {
-    /// The file's path.
     pub path: PathBuf,
     /// The slot of the snapshot that it was written for.
     pub slot: Slot,
@@ -52,7 +51,7 @@ enum Form {
 
 #[derive(Default)]
 struct Cache {
-    /// By layer and number.
+    /// Keyed by layer and block number.
     blocks: HashMap<(usize, usize), Vec<u8>>,
     order: VecDeque<(usize, usize)>,
 }
@@ -124,14 +123,14 @@ impl Reader {
         })
     }
 
-    /// What the next checkpoint needs to be a delta on this one.
+    /// What the next snapshot with stubs needs to be a delta on this one.
     pub(crate) fn baseline(&self) -> Option<Baseline> {
         let Form::Packed(layers, _) = &self.form else { return None };
         let lengths = (layers.last()?.1.bytes, layers.iter().map(|(_, layout)| layout.bytes).sum());
         Baseline::with_stubs(self.id.slot, self.checksum?, lengths, layers.len())
     }
 
-    /// The exact `size`. For the delta of a checkpoint, this reads all files.
+    /// The exact `size`. For a delta with stubs, this reads all files.
     pub(crate) fn measure(&mut self) -> io::Result<u64> {
         self.read_at(u64::MAX, 1).map(|_| self.size())
     }
@@ -140,11 +139,12 @@ impl Reader {
     pub fn id(&self) -> SnapshotId {
         self.id
     }
-    /// The length of the snapshot as the state machine wrote it. For the delta of a checkpoint it is an upper bound, until the end was read.
+    /// The length of the snapshot as the state machine wrote it. For a delta with stubs, it is an upper bound
+    /// until the end has been read.
     pub fn size(&self) -> u64 {
         self.merge.as_ref().and_then(|merge| merge.size()).unwrap_or(self.bytes)
     }
-    /// The snapshot's own file, then the older ones that it needs.
+    /// The snapshot's own file, followed by the older ones that it needs.
     pub fn parts(&self) -> &[Part] {
         &self.parts
     }

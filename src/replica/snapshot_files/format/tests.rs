@@ -50,7 +50,8 @@ impl Bench {
     fn path(&self, slot: Slot) -> PathBuf {
         path_of(self.scratch.path(), GROUP_ONE, slot)
     }
-    /// Writes a snapshot while so many changes put its buckets out of order, and checks that it reads back bit for bit.
+    /// Writes a snapshot while `changes` writes put its buckets out of order, and checks that it reads back
+    /// bit for bit.
     fn snapshot(&mut self, changes: usize) -> Reader {
         let id = self.store.begin_snapshot();
         (0..changes).for_each(|_| self.change_anything());

@@ -1,14 +1,15 @@
 //! [`Checks`]: the safety verifier's checks besides the state digests of `rounds`. It does no I/O and reads no clock.
 //!
-//! Any disagreement is a violation. This replica is *fenced* only if a quorum contradicts it and none agrees with it. In a Byzantine-tolerant
-//! group a quorum is f + 1 members and includes a correct one, so f members cannot fence a correct replica.
+//! Any disagreement is a violation. This replica is *fenced*, so that it serves no reads, only if a quorum
+//! contradicts it and no quorum agrees with it. In a Byzantine-tolerant group a quorum is f + 1 members and
+//! includes a correct one, so f members cannot fence a correct replica.
 
 use super::message::History;
 use super::rounds::Participants;
 use quorate_core::base::{EpochTerm, NodeId, NodeSet, Slot};
 use quorate_core::wire::compare::LogFingerprint;
 
-/// The fingerprints that are remembered of each replica.
+/// The most log fingerprints that are remembered per replica.
 const FINGERPRINTS_MAX: usize = 4;
 
 /// A property that the verifier checks.
@@ -39,10 +40,11 @@ pub(super) type Violation = (Check, String);
 #[derive(Default)]
 pub(super) struct Checks {
     participants: Option<Participants>,
-    /// What each replica, this one included, says: who led a term, and which entries led to a slot. Oldest first.
+    /// Each replica's claims, including this one's, about who led a term. `logs` has the claims about the
+    /// entries up to a slot. Oldest first.
     leaders: Vec<(NodeId, u64, NodeId)>,
     logs: Vec<(NodeId, Slot, LogFingerprint)>,
-    /// The own terms and slots whose violation was reported.
+    /// This replica's terms whose violation was already reported. `reported_slots` is the same for slots.
     reported_terms: Vec<u64>,
     reported_slots: Vec<Slot>,
     leader: Decision,
@@ -130,7 +132,8 @@ impl Checks {
     /// The state at `slot` equals a quorum's.
     pub fn state_agreed(&mut self, slot: Slot) {
         self.fell_from.take_if(|from| *from <= slot);
-        // The wrong entries are behind a repair, or two intervals old and without effect on the state.
+        // The wrong entries were either overwritten by a repair, or are two intervals old and had no effect
+        // on the state.
         let after = self.history(slot).map(|history| history.log.after.0);
         if let Some(after) = after.filter(|after| self.log.position <= *after) {
             self.log = Decision { position: after + 1, is_wrong: false };
@@ -192,7 +195,7 @@ mod tests {
         History { log: LogFingerprint { after: Slot(after), sum }, leaders }
     }
 
-    /// Node 1 takes everybody's history at `slot`, its own last. Returns the checks that fail.
+    /// Node 1 takes every replica's history at `slot`, its own last. Returns the checks that fail.
     fn round(checks: &mut Checks, participants: Participants, slot: u64, all: Vec<History>) -> Vec<Check> {
         let mut found = Vec::new();
         for (index, history) in all.into_iter().enumerate().rev() {

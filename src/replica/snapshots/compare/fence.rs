@@ -1,7 +1,9 @@
-//! Keeps a replica fenced across restarts.
+//! Keeps a replica fenced across restarts, by a marker file. A *fenced* replica has a suspect state and
+//! serves no reads.
 //!
-//! The file outlasts the fence itself until a snapshot of the confirmed state is durable, because a restart would load the wrong one again.
-//! A replica that starts with the file counts as diverged, so a quorum either confirms its state or repairs it.
+//! The file is kept after the fence is lifted, until a snapshot of the confirmed state is durable, because a
+//! restart would load the wrong state again. A replica that starts with the file counts as diverged, so a
+//! quorum either confirms its state or repairs it.
 
 use super::rounds::Rounds;
 use crate::events::Event;
@@ -34,12 +36,12 @@ impl Core {
         self.is_diverged(group) || self.fence(group).is_some()
     }
 
-    /// Whether the same holds for its snapshots, unless the receiver verifies them.
+    /// Whether the replica's snapshots must not leave the node, unless the receiver verifies them.
     pub(in crate::snapshots) fn has_suspect_snapshots(&self, group: GroupId) -> bool {
         self.comparisons.suspects.borrow().contains_key(&group)
     }
 
-    /// Takes up the fences that the node has started with.
+    /// Restores the fences that the node has started with.
     pub(in crate::snapshots) async fn resume_fences(self: &Rc<Self>, found: SortedMap<GroupId, Slot>) {
         for (group, slot) in found {
             let suspect = Suspect { slot, is_stored: true, confirmed: None, retry_at: env::now() };
@@ -56,7 +58,8 @@ impl Core {
         }
     }
 
-    /// Follows a change of [`Core::is_fenced`]. It blocks on the disk, so that a fence is durable before anybody can see it.
+    /// Follows a change of [`Core::is_fenced`]. It blocks on the disk, so that a fence is durable before it
+    /// becomes visible.
     pub(super) fn record_fence(&self, group: GroupId) {
         let mut suspects = self.comparisons.suspects.borrow_mut();
         if !self.is_fenced(group) {
@@ -98,12 +101,12 @@ impl Core {
         written.inspect_err(|error| self.disk_error(group, "storing a fence", error)).is_ok()
     }
 
-    /// A file that survives this costs only a comparison at the next start.
+    /// Removes the fence file. If that fails, it only costs a comparison at the next start.
     pub(in crate::snapshots) fn remove_fence(&self, group: GroupId) {
         if self.comparisons.suspects.borrow_mut().remove(&group).is_none() {
             return;
         }
-        // A follower could otherwise go on with the transfer of a wrong snapshot.
+        // A follower could otherwise continue to fetch a wrong snapshot.
         if let Some(set) = self.snapshot_sets.borrow_mut().get_mut(&group) {
             set.forget_older();
         }

@@ -14,7 +14,7 @@ use quorate_core::base::{Digest, NodeId, Slot, Stamp};
 use quorate_core::limits::RANGES_MAX;
 use quorate_core::wire::compare::LogFingerprint;
 
-/// How a replica came to a state.
+/// The entries and leaders that led to a replica's state.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct History {
     pub log: LogFingerprint,
@@ -50,9 +50,10 @@ pub(super) enum Message {
     Digest { slot: Slot, digest: Digest, wants_reply: bool, is_copy: bool, history: Option<History> },
     /// The sender repairs its state at this rendezvous, and needs the receiver's digest there. From a source it needs an export too.
     Assist { at: Stamp, is_source: bool },
-    /// Requests a piece of the export of `slot`: of its manifest if `ranges` is empty, or else of those ranges.
+    /// Requests a chunk of the export of `slot`: of its manifest if `ranges` is empty, or else of those
+    /// ranges.
     Fetch { request: u64, slot: Slot, offset: u64, ranges: Bytes },
-    /// The requested piece of a response of `total` bytes.
+    /// The requested chunk of a response of `total` bytes.
     Chunk { request: u64, total: u64, bytes: Bytes },
 }
 

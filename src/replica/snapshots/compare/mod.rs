@@ -126,7 +126,7 @@ impl Core {
         self.group(group).is_some_and(|group| !group.class.protocol.capabilities().is_byzantine())
     }
 
-    /// A peer's unverified snapshot of `slot` is about to replace the state.
+    /// Records that a peer's unverified snapshot of `slot` is about to replace the state.
     pub(super) async fn record_copy(&self, group: GroupId, slot: Slot) -> std::io::Result<()> {
         if self.position().is_some() {
             let directory = self.options.directory.clone();
@@ -136,7 +136,7 @@ impl Core {
         Ok(())
     }
 
-    /// Takes up the copies that were unconfirmed when the node stopped.
+    /// Reloads the copies that were unconfirmed when the node stopped.
     pub(super) fn resume_copies(&self) {
         for (group, slot) in Mark::Copy.survey(&self.options.directory).unwrap_or_default() {
             if self.directory.as_ref().is_some_and(|directory| directory.shard_of(group) == self.shard) {
@@ -176,7 +176,7 @@ impl Core {
         self.comparisons.checks.borrow().get(&group)?.fence()
     }
 
-    /// The group was dropped, or has left this node.
+    /// Forgets a group that was dropped or has left this node.
     pub(super) fn forget_comparisons(&self, group: GroupId) {
         let has_checks = self.comparisons.checks.borrow_mut().remove(&group).is_some();
         let rounds = self.comparisons.groups.borrow_mut().remove(&group);
@@ -229,7 +229,7 @@ impl Core {
             self.status.audit.record(kind, name, self.own_id(), text);
             self.emit(group, fence.map_or(Event::Unfenced, |check| Event::Fenced { check: check.name() }));
         }
-        // With every input, because a fenced replica can still win an election.
+        // Repeated with every input, because a fenced replica can still win an election.
         if fence.is_some() {
             self.tell(Kept::StepDown(group)).await;
         }

@@ -1,9 +1,13 @@
 //! Repairs a replica whose state differs from a quorum's.
 //!
-//! 1. The replica chooses a rendezvous, tells its peers, and makes one of them the source.
-//! 2. There all of them compute a digest. The replica and the source also export a snapshot, and the replica stops applying entries.
-//! 3. It fetches the source's manifest and the ranges that differ from its own export, and verifies them against the quorum's digest.
-//! 4. The store loads the result and continues. It serves reads again once its new digest equals the quorum's.
+//! 1. The replica chooses a *rendezvous*, a future log time, announces it to its peers, and makes one of them
+//!    the source.
+//! 2. At the rendezvous all of them compute a digest. The replica and the source also *export* a temporary
+//!    snapshot, and the replica stops applying entries.
+//! 3. The replica fetches the source's manifest and the ranges that differ from its own export, and verifies
+//!    them against the quorum's digest.
+//! 4. The store loads the result and continues. It serves reads again once its new digest equals the
+//!    quorum's.
 //!
 //! After a failure the store continues with the state that it has, and the next attempt uses another source.
 
@@ -29,17 +33,18 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// The groups that are repaired at one time. Each has two states in memory at the end.
+/// The most groups that are repaired at one time. Each has two states in memory at the end.
 const REPAIRS_MAX: u64 = 2;
-/// The pause after an attempt doubles from this, at most so many times. Peers assist one replica at most twice as often.
+/// The pause after an attempt starts at this and doubles at most `PAUSE_DOUBLINGS_MAX` times. Peers assist
+/// one replica at most twice as often.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_DOUBLINGS_MAX: u32 = 6;
 /// Peers forget a replica's attempts after this long without one.
 const ATTEMPTS_KEPT_FOR: Duration = Duration::from_secs(600);
-/// The rendezvous is this far ahead in log time. That doubles too, for a replica that lags.
+/// The rendezvous is this far ahead in log time. The lead doubles with each attempt, for a replica that lags.
 const LEAD_MIN: Duration = Duration::from_millis(500);
 const LEAD_DOUBLINGS_MAX: u32 = 4;
-/// A step may take this long, plus a second for this many bytes of state.
+/// A step may take this long, plus one second per `STEP_BYTES_PER_SECOND` bytes of state.
 const STEP_TIMEOUT: Duration = Duration::from_secs(8);
 const STEP_BYTES_PER_SECOND: u64 = 8 << 20;
 /// The whole transfer may take as long as this many steps, so that a faulty source cannot prolong it for ever.
@@ -48,14 +53,14 @@ const REQUEST_AGAIN_AFTER: Duration = Duration::from_millis(500);
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_EVERY: Duration = Duration::from_millis(50);
 
-/// The repairs of a shard's groups, and its help for those of other nodes.
+/// The repairs of a shard's groups, and its assistance in the repairs of other nodes.
 pub(super) struct Repairs {
     running: RefCell<SortedMap<GroupId, Rc<Inputs>>>,
     turns: Semaphore,
     requests: Cell<u64>,
     /// When a peer's repair was last assisted, and how many were before that.
     assisted: RefCell<SortedMap<(GroupId, NodeId), (Instant, u32)>>,
-    /// The peers for which a piece is being read.
+    /// The peers for which a chunk is being read.
     serving: RefCell<SortedSet<(GroupId, NodeId)>>,
 }
 
@@ -182,7 +187,8 @@ impl Core {
         });
     }
 
-    /// A peer asks for help with its repair. That costs a digest and perhaps a snapshot, so a peer that keeps asking gets it ever more rarely.
+    /// Handles a peer's request for help with its repair. That costs a digest and perhaps a snapshot, so
+    /// repeated requests are granted with exponential backoff.
     pub(super) async fn assist(&self, group: GroupId, peer: NodeId, at: Stamp, is_source: bool) {
         let last = self.comparisons.repairs.assisted.borrow().get(&(group, peer)).copied();
         let count = match last.map(|(at, count)| (env::since(at), count)) {
@@ -195,7 +201,8 @@ impl Core {
         self.hand_over(group, Load::Command(Command::Assist { peer, at, is_source })).await;
     }
 
-    /// Sends a piece of an export, one at a time to each peer. The peer asks again until the export is there.
+    /// Sends a chunk of an export, one at a time to each peer. The peer repeats its request until the export
+    /// exists.
     pub(super) fn serve(
         self: &Rc<Self>,
         group: GroupId,
@@ -259,13 +266,14 @@ impl Attempt<'_> {
             self.wait(self.timeout, "no quorum has sent its digest of the rendezvous", certified).await?;
         let repaired = self.transfer(&own, digest, source).await?;
         core.exclusively(own.id, self.install(repaired)).await.map_err(|error| error.to_string())?;
-        // It ends at once when the verdict changes.
+        // The wait ends as soon as the verdict changes.
         let unconfirmed =
             self.wait(self.timeout, "the repaired state is not confirmed yet", || None::<()>).await;
         unconfirmed.or_else(|why| if core.is_diverged(group) { Err(why) } else { Ok(()) })
     }
 
-    /// A leader that applies nothing would soon stop the whole group. The repair goes on even if no other replica takes over.
+    /// Gives up leadership, because a leader that applies nothing would soon stop the whole group. The repair
+    /// continues even if no other replica takes over.
     async fn step_down(&self) {
         let (core, me) =
             (self.core, self.core.directory.as_ref().map(|directory| directory.config().node.id.0.into()));
@@ -275,12 +283,14 @@ impl Attempt<'_> {
             let _ = self
                 .wait(HANDOVER_TIMEOUT, "", || leader().filter(|new| ![me, Some(0)].contains(&Some(*new))))
                 .await;
-            // The new leader's first entry would come between the replicas' rendezvous.
+            // Wait for the new leader's first entry, which could otherwise make the replicas reach the
+            // rendezvous at different slots.
             env::sleep(LEAD_MIN).await;
         }
     }
 
-    /// Attempts take the peers in turn. The leader comes last, because an export costs it most.
+    /// Chooses the source. Successive attempts rotate through the peers. The leader comes last, because an
+    /// export costs it most.
     fn source(&self, participants: Participants) -> Option<NodeId> {
         let sound = self
             .core
@@ -343,7 +353,8 @@ impl Attempt<'_> {
         }
     }
 
-    /// Writes the manifest's head, the ranges that `own` has, and those from `source`. Returns the bytes that were fetched.
+    /// Writes the snapshot's header, the ranges that `own` has, and the others from `source`. Returns the
+    /// number of bytes fetched.
     async fn fetch(&self, gathered: &mut Gathered, own: &Volume, source: NodeId) -> Result<u64, String> {
         let (core, began) = (self.core, env::now());
         let (mut ranges, mut offset, mut fetched) = (Body::EMPTY, 0, 0);
@@ -369,7 +380,7 @@ impl Attempt<'_> {
                     core.write_ranges(gathered, &preamble).await?;
                     // A damaged state may give a snapshot that cannot be parsed. Then everything is fetched.
                     if let Ok(index) = own.index(&core.read_pace).await {
-                        core.copy_had(gathered, own, &index).await?;
+                        core.copy_matching_ranges(gathered, own, &index).await?;
                     }
                 }
             }
@@ -402,7 +413,8 @@ impl Attempt<'_> {
         Err("it does not respond".into())
     }
 
-    /// Loads the repaired state into the store. It also becomes the newest snapshot, unless the protocol decides where those are.
+    /// Loads the repaired state into the store. It also becomes the newest snapshot, unless the protocol
+    /// schedules snapshots.
     async fn install(&self, writer: Writer) -> std::io::Result<()> {
         let (core, id) = (self.core, writer.id);
         if !core.schedules_snapshots(id.group) {

@@ -1,17 +1,19 @@
 //! [`Rounds`]: compares one replica's digests with those of the other replicas of its group. It does no I/O and reads no clock.
 //!
-//! A *round* is about one slot. A replica *announces* its digest when the round is due, or when a peer has announced that slot. It repeats
-//! the announcement, ever more rarely, only until a quorum has settled the round. So each state is compared once, and idle groups are silent.
+//! A *round* compares the state at one slot. A replica *announces* its digest when the round is due, or when
+//! a peer has announced that slot. It repeats the announcement with exponential backoff until a quorum has
+//! settled the round. So each state is compared once, and idle groups are silent.
 //!
-//! A replica that has installed an unverified snapshot is a *copy*: it shares any error of its source. So a quorum that needs copies cannot
-//! outvote an independent voter. Copies are confirmed once all voters, or a quorum of independent ones, have their state.
+//! A replica that has installed an unverified snapshot is a *copy*: it shares any error of its source. So a
+//! quorum that needs copies cannot outvote an independent voter. Copies are confirmed once all voters, or a
+//! quorum of independent ones, have their state.
 
 use super::message::Message;
 use quorate_core::base::{Digest, NodeId, NodeSet, Slot};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// The own digests that are remembered, and the digests of each peer that is ahead.
+/// The most local digests that are remembered, and the most digests of each peer that is ahead.
 const ROUNDS_MAX: usize = 4;
 /// The wait for missing digests. It doubles with each repetition, up to about two hours.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
@@ -21,10 +23,10 @@ const DOUBLINGS_MAX: u32 = 12;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Participants {
     pub me: NodeId,
-    /// All replicas with a state, and those whose digests count.
+    /// All replicas with a state. `voters` are those whose digests count.
     pub all: NodeSet,
     pub voters: NodeSet,
-    /// The equal digests that settle a round.
+    /// The number of equal digests that settles a round.
     pub quorum: usize,
 }
 
@@ -49,7 +51,7 @@ pub(super) enum Verdict {
 #[derive(PartialEq, Debug)]
 pub(super) enum Effect {
     Send(NodeSet, Message),
-    /// A round has its first verdict, or another one.
+    /// A round has reached its first verdict, or changed it.
     Compared(Slot),
     /// The verdict on this replica has changed.
     Changed {
@@ -82,7 +84,7 @@ impl Round {
         self.participants.quorum
             <= self.holders(digest).iter().filter(|node| self.participants.voters.contains(*node)).count()
     }
-    /// Another digest than the own one that has a quorum.
+    /// A digest that differs from this replica's and has a quorum.
     fn rival(&self) -> Option<Digest> {
         self.claims
             .iter()
@@ -129,7 +131,7 @@ impl Round {
 /// The comparisons of one group at one replica.
 #[derive(Default)]
 pub(super) struct Rounds {
-    /// By rising slot.
+    /// In ascending order of slot.
     rounds: VecDeque<Round>,
     /// The digests of slots that this replica has not reached, oldest first.
     early: Vec<(NodeId, Slot, Digest)>,
@@ -142,7 +144,7 @@ pub(super) struct Rounds {
     verdict_slot: Slot,
     /// When the digest of an idle group may be announced next.
     quiet_until: Option<Instant>,
-    /// When the last announcement is repeated, and how often it was.
+    /// When to repeat the last announcement, and how often it has been repeated.
     retry: Option<(Instant, u32)>,
 }
 
@@ -151,7 +153,6 @@ impl Rounds {
         self.verdict
     }
 
-    /// The slot of the verdict.
     pub fn verdict_slot(&self) -> Slot {
         self.verdict_slot
     }
@@ -188,7 +189,8 @@ impl Rounds {
         deferred.into_iter().chain(self.retry.map(|(at, _)| at)).min()
     }
 
-    /// Takes an own digest. Unless it `is_due`, it is announced no sooner than `interval` after the last.
+    /// Takes this replica's digest. Unless it `is_due`, it is announced no sooner than `interval` after the
+    /// last.
     pub fn own(
         &mut self,
         turn: &mut Turn,

@@ -1,4 +1,5 @@
-//! Records the requests that change something. Those without the token are left out, so that strangers cannot fill the trail.
+//! Records the admin requests that change something. Requests without the token are left out, so that
+//! unauthenticated clients cannot fill the trail.
 
 use super::{Audit, Kind, Running};
 use crate::sync::env;

@@ -31,7 +31,7 @@ const RECENT_MAX: usize = 32;
 pub struct Audit {
     pub queue: (Sender<Event>, Receiver<Event>),
     pub queued: Bell,
-    /// Who waits until the queued events are on disk. `None` while no task saves them.
+    /// The callers that wait until the queued events are on disk. `None` while no task saves them.
     pub unsaved: Mutex<Option<Vec<Give<()>>>>,
     /// The events of the requests that have no outcome yet, by number. A start after a crash appends them.
     pub running: Mutex<SortedMap<u64, Event>>,
@@ -88,7 +88,8 @@ impl Audit {
         self.enqueue(Event::new(now_ms(), kind, name, node, &text.into()));
     }
 
-    /// Calls for a person: logs the alert, counts it, posts it to the webhook, and appends it to the trail.
+    /// Raises an alert for an operator: logs it, counts it, posts it to the webhook, and appends it to the
+    /// trail.
     pub fn alert(&self, name: &'static str, node: Option<u32>, text: impl Into<String>) {
         let event = Event::new(now_ms(), Kind::Alert, name, node, &text.into());
         self.announce(&event);
@@ -118,7 +119,7 @@ impl Audit {
         lock(&self.alerts).recent.iter().map(event_to_json).collect()
     }
 
-    /// Stores an event that is appended only if the node stops while the result exists.
+    /// Stores an event that is appended only if the node stops before the returned guard is dropped.
     pub(crate) async fn record_on_crash(&self, kind: Kind, name: &str, text: &str) -> Running<'_> {
         let running = {
             let mut all = lock(&self.running);

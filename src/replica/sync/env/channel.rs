@@ -21,7 +21,7 @@ pub struct Sender<T>(Arc<Mutex<Queue<T>>>);
 /// The receiving side of a [`channel`].
 pub struct Receiver<T>(Arc<Mutex<Queue<T>>>);
 
-/// A queue with room for `capacity` values, and at least for one.
+/// A queue with space for `capacity` values, and at least one.
 pub fn channel<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
     let (values, capacity, sending) = (VecDeque::new(), capacity.max(1), Vec::new());
     let queue = Queue { values, capacity, senders: 1, has_receiver: true, receiving: None, sending };
@@ -30,13 +30,13 @@ pub fn channel<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
 }
 
 impl<T> Sender<T> {
-    /// Waits for room. Returns false if the receiver is gone.
+    /// Waits for space and sends the value. Returns false if the receiver is gone.
     pub async fn send(&self, value: T) -> bool {
         let mut value = Some(value);
         poll_fn(|context| self.poll_send(context, &mut value)).await
     }
 
-    /// Gives the value back if there is no room, or the receiver is gone.
+    /// Gives the value back if there is no space, or the receiver is gone.
     pub fn try_send(&self, value: T) -> Result<(), T> {
         let mut value = Some(value);
         let _ = self.poll_send(&mut Context::from_waker(Waker::noop()), &mut value);

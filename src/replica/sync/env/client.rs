@@ -168,7 +168,7 @@ impl Body {
         Body { chunks: chunks.fuse().boxed_local(), unread: Bytes::new() }
     }
 
-    /// Skips the head of a simulated response, which is in its first chunk, and returns the status.
+    /// Skips the header of a simulated response, which is in its first chunk, and returns the status.
     async fn read_head(&mut self) -> io::Result<u16> {
         let first = Bytes::from(self.chunks.next().await.ok_or(ErrorKind::UnexpectedEof)??);
         let end = first.windows(4).position(|bytes| bytes == b"\r\n\r\n").ok_or(ErrorKind::InvalidData)?;

@@ -24,7 +24,7 @@ pub struct Executor {
 }
 
 struct RunQueue {
-    /// Each task at most once.
+    /// The ready tasks, each at most once.
     ids: Mutex<Vec<u64>>,
     driver: Waker,
 }

@@ -267,7 +267,8 @@ async fn simulate_work<T>(work: impl FnOnce() -> T) -> T {
     simulate_work_for(simulation().map_or(Duration::ZERO, |simulation| simulation.work_time()), work).await
 }
 
-/// Other tasks run, and the process may crash, both before the effect and before the caller learns of it.
+/// Simulates blocking work. Other tasks run, and the process may crash, both before the effect and before the
+/// caller learns of it.
 async fn simulate_work_for<T>(time: Duration, work: impl FnOnce() -> T) -> T {
     let half = time / 2;
     sleep(half).await;

@@ -1,5 +1,5 @@
-//! The background tasks of the service thread. glommio never drops a task that outlives its executor, so an embedded node would leak
-//! their files and memory at each stop. [`cancel_all`] ends them.
+//! The background tasks of the admin thread. glommio never drops a task that outlives its executor, so an
+//! embedded node would leak their files and memory at each stop. [`cancel_all`] ends them.
 
 use glommio::task::JoinHandle;
 use std::cell::RefCell;
@@ -24,7 +24,7 @@ pub(super) fn detach(task: impl Future<Output = ()> + 'static) {
         drop(running);
     });
     TASKS.with_borrow_mut(|tasks| {
-        // Only before the vector would grow, so that a call costs constant time on average.
+        // Prune only when the vector would grow, so that a call costs amortized constant time.
         if tasks.len() == tasks.capacity() {
             tasks.retain(|(is_running, _)| 0 < is_running.strong_count());
             let running = tasks.len();

@@ -7,26 +7,26 @@ use super::machine::{Cpus, Machine};
 use crate::config::cpus;
 use quorate_core::base::Arrange;
 
-/// One store thread bounds a shard, so further threads gain nothing.
+/// A shard's single store thread limits its throughput, so more threads than this gain nothing.
 pub(crate) const THREADS_USEFUL_MAX: usize = 16;
 
-/// What the configuration asks of the choice.
+/// The configuration's constraints on the choice.
 #[derive(Clone, Copy, Debug)]
 pub struct Request {
     /// At least 1. Each shard gets the same number of threads.
     pub shards: usize,
-    /// The most threads of one shard; at least 1.
+    /// The maximum number of threads per shard; at least 1.
     pub threads_max: usize,
     /// Whether threads may be pinned.
     pub may_pin: bool,
-    /// How many of the allowed CPUs pinned threads skip.
+    /// How many of the allowed CPUs to skip before the first pinned thread.
     pub first_core: usize,
     /// The nodes on this host, including this one.
     pub nodes_on_host: usize,
 }
 
 impl Request {
-    /// That of a node with default settings that is alone on its host.
+    /// The request of a node with default settings that is alone on its host.
     pub fn new(shards: usize) -> Request {
         Request { shards, threads_max: THREADS_USEFUL_MAX, may_pin: true, first_core: 0, nodes_on_host: 1 }
     }
@@ -43,7 +43,7 @@ pub struct Choice {
     pub threads: usize,
     /// The CPU of each thread, shard after shard. It is empty if no thread is pinned.
     pub cpus: Vec<usize>,
-    /// The facts that decided.
+    /// The facts that led to this choice.
     pub reason: String,
 }
 

@@ -52,7 +52,8 @@ impl Machine {
             if !machine.allowed.is_empty() {
                 return machine;
             }
-            // A sandbox hides `/sys`. These numbers are made up, but as a container's whole host they are never pinned to.
+            // A sandbox hides `/sys`. These CPU numbers are invented, but a container without a cpuset never
+            // pins threads to them.
             let online: Cpus = (0..std::thread::available_parallelism().map_or(1, usize::from)).collect();
             Machine { allowed: online.clone(), online, is_container: true, ..Machine::default() }
         })
@@ -159,7 +160,7 @@ impl Root {
         };
         self.list("sys/class/net").into_iter().filter(is_used).collect()
     }
-    /// The places of a card's file. A virtio card has it on its parent, the PCI device.
+    /// The possible paths of a network card's file. A virtio card has it on its parent, the PCI device.
     pub fn nic_files(nic: &str, name: &str) -> [String; 2] {
         ["device", "device/.."].map(|device| format!("sys/class/net/{nic}/{device}/{name}"))
     }
@@ -169,7 +170,7 @@ impl Root {
         node.map(|node| self.cpus(&format!("sys/devices/system/node/node{node}/cpulist"))).unwrap_or_default()
     }
 
-    /// The mask of the main thread, which is never pinned.
+    /// The affinity mask of the main thread, which is never pinned.
     fn affinity(&self) -> Cpus {
         let status = self.read("proc/self/status").unwrap_or_default();
         parse_cpus(
@@ -218,7 +219,8 @@ impl Root {
             let mut lines = table.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
             lines.find(|(controllers, _)| controllers.split(',').any(|it| it == wanted)).map(|line| line.1)
         };
-        // A controller that no hierarchy of version 1 has is in that of version 2, whose line names none.
+        // A controller that is in no cgroup v1 hierarchy is in the v2 hierarchy, whose line names no
+        // controller.
         let version_1 = path_where(controller);
         let Some(path) = version_1.or_else(|| path_where("")).map(Path::new) else { return Vec::new() };
         let is_hierarchy = |mount: &&Mount| match version_1 {

@@ -1,6 +1,8 @@
-//! `placement.cores = "auto"`: describes the [`Machine`], and makes a [`Choice`] of threads for it. `quorate tune` makes the same choice.
+//! Implements `placement.cores = "auto"`: describes the [`Machine`], and makes a [`Choice`] of threads for
+//! it. `quorate tune` makes the same choice.
 //!
-//! The choice becomes ordinary values of `[placement]` as the configuration is resolved, so nothing else in a node knows of "auto".
+//! The choice becomes ordinary values of `[placement]` as the configuration is resolved, so nothing else in a
+//! node knows of "auto".
 
 mod choice;
 mod machine;
@@ -44,7 +46,8 @@ impl Layers {
     }
 }
 
-/// Counts peer addresses, not members, because a replacement may have the address of the node that it replaced.
+/// The number of nodes on this host. It counts peer addresses, not members, because a replacement may have
+/// the address of the node that it replaced.
 fn nodes_on_host(cluster: &Cluster, own: NodeId) -> usize {
     let host = |address: &str| {
         let name = address.rsplit_once(':').map_or(address, |(host, _)| host);

@@ -1,4 +1,5 @@
-//! The choice on described machines, and reading such descriptions from made-up `/sys` and `/proc` trees.
+//! Tests of the choice of threads on described machines, and of reading such descriptions from fake `/sys`
+//! and `/proc` trees.
 
 use super::*;
 use crate::config::cores::Cores;

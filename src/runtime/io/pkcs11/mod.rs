@@ -17,7 +17,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use zeroize::Zeroizing;
 
-/// The signature of this text is the secret behind a key's link key. No protocol signs this text, so the signature is never disclosed.
+/// The signature of this text is the secret from which a node's key for peer connections is derived. No
+/// protocol signs this text, so the signature is never disclosed.
 const SEED_MESSAGE: &[u8] = b"quorate v1 seed of an external key";
 /// The base point of X25519.
 const BASE_POINT: [u8; 32] = {
@@ -28,7 +29,8 @@ const BASE_POINT: [u8; 32] = {
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// How long [`OnFailure::GiveUp`] retries.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(5);
-/// Far above the number of members, native clients and dealers that a node has at one time.
+/// The size of the cache of Diffie-Hellman results. It is far above the number of members, native clients and
+/// dealers that a node has at one time.
 const PRODUCTS_MAX: usize = 4096;
 
 /// The last error of each thread that waits for a token.

@@ -14,7 +14,7 @@ use zeroize::{Zeroize, Zeroizing};
 /// The object identifiers of the curves in DER (RFC 8410).
 const ED25519: [u8; 5] = [6, 3, 43, 101, 112];
 const X25519: [u8; 5] = [6, 3, 43, 101, 110];
-/// The head of a DER octet string of 32 bytes.
+/// The header of a DER octet string of 32 bytes.
 const POINT_PREFIX: [u8; 2] = [4, 32];
 const ID_BYTES: u32 = 8;
 
@@ -133,7 +133,8 @@ fn generate_pair(session: &Session, uri: &Uri) -> Result<(), Error> {
     Ok(())
 }
 
-/// PKCS#11 cannot generate two keys with one scalar. The seed comes from the token's generator, and is in memory only here.
+/// Imports a node's Ed25519 and X25519 keys, because PKCS#11 cannot generate two keys with one scalar. The
+/// seed comes from the token's generator, and is in memory only here.
 fn import_twins(session: &Session, uri: &Uri) -> Result<(), Error> {
     let mut seed = Zeroizing::new([0; 32]);
     session.generate_random_slice(&mut *seed)?;

@@ -1,7 +1,7 @@
 //! The PKCS#11 modules of this process, and one logged-in session for each key.
 //!
-//! After an error the module is initialised again, because many modules find a token that has returned only then. No other call may run
-//! at that time, so one lock covers all calls.
+//! After an error the module is initialised again, because only then do many modules find a token that has
+//! returned. No other call may run at that time, so one lock covers all calls.
 
 use super::{Error, Uri};
 use crate::config::text_file;

@@ -67,7 +67,7 @@ impl Uri {
         match name {
             "object" => self.object = Some(value),
             "id" => self.id = Some(value),
-            // Tools print it. Both halves of the key are needed, so it selects nothing.
+            // Accepted because tools print it. Both halves of the key are needed, so it selects nothing.
             "type" => (),
             "module-path" => self.module = text()?.into(),
             "pin-source" => {
@@ -119,7 +119,7 @@ mod tests {
     const QUERY: &str = "?module-path=/lib/m.so&pin-source=/etc/pin";
 
     #[test]
-    fn a_uri_survives_its_text() {
+    fn a_uri_round_trips_through_its_text() {
         let text = format!("pkcs11:token=my%20token%2B;serial=7a;object=node-1;id=%01%41{QUERY}");
         let uri = Uri::parse(&text).unwrap();
         assert_eq!(

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use io_uring::{IoUring, Probe, opcode, types};
 use std::fmt;
 
-/// The most zero-copy sends whose pages the kernel may hold at once. Further sends are copied.
+/// The maximum number of zero-copy sends whose pages the kernel may hold at once. Further sends are copied.
 const LOANS_MAX: usize = 1024;
 
 /// The optional features of a ring. All are off by default.
@@ -21,7 +21,7 @@ pub struct Acceleration {
 }
 
 impl Acceleration {
-    /// Turns on the features that a ring gets after its creation, and returns what it has.
+    /// Turns on the features that a ring gets after its creation, and returns those that are in effect.
     pub(super) fn enable(self, ring: &IoUring) -> Acceleration {
         let mut napi = types::Napi::new().set_busy_poll_timeout(self.busy_poll_us);
         let busy_polls = 0 < self.busy_poll_us && ring.submitter().register_napi(&mut napi).is_ok();
@@ -72,11 +72,12 @@ impl fmt::Display for Acceleration {
     }
 }
 
-/// The buffers of zero-copy sends. The kernel reads them until the peer has acknowledged them, which is long after the send's result.
-/// A send completes with that result, or a socket could send only once per round trip.
+/// The buffers that zero-copy sends have lent to the kernel. The kernel reads them until the peer has
+/// acknowledged them, which is long after the send's result. A send completes with that result, or a socket
+/// could send only once per round trip.
 #[derive(Default)]
 pub(super) struct Loans {
-    /// The send's operation, and its buffers. The vectors of free places keep their capacity.
+    /// For each loan, the send's operation and its buffers. The vectors of free entries keep their capacity.
     places: Vec<(u32, Vec<Bytes>)>,
     free: Vec<u16>,
 }

@@ -1,4 +1,4 @@
-//! Converts configured addresses, `host:port` or a path, into socket addresses.
+//! Creates and configures sockets for addresses that are written as `host:port` or as a path.
 
 use super::names::Names;
 use std::io;
@@ -10,9 +10,10 @@ use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 
-/// Connections that may wait to be accepted.
+/// The number of connections that may wait to be accepted.
 const BACKLOG: i32 = 1024;
-/// A silent connection is probed after this time, in seconds; then every `KEEPALIVE_INTERVAL`, and given up after `KEEPALIVE_PROBES`.
+/// A silent connection is probed after this many seconds, and then every `KEEPALIVE_INTERVAL`. It is closed
+/// after `KEEPALIVE_PROBES` unanswered probes.
 const KEEPALIVE_IDLE: i32 = 30;
 const KEEPALIVE_INTERVAL: i32 = 10;
 const KEEPALIVE_PROBES: i32 = 3;
@@ -30,12 +31,12 @@ pub(super) struct RawAddress {
     pub(super) len: libc::socklen_t,
 }
 
-/// Whether an address is a path of a Unix socket.
+/// The address as a path, if it names a Unix socket.
 fn as_path(address: &str) -> Option<&Path> {
     address.contains('/').then(|| Path::new(address))
 }
 
-/// What an address may mean, in the order to try.
+/// Resolves an address to its targets, in the order in which to try them.
 pub(super) fn resolve(address: &str, names: &Names) -> io::Result<Vec<Target>> {
     if let Some(path) = as_path(address) {
         return Ok(vec![Target::Unix(path.to_path_buf())]);
@@ -44,7 +45,7 @@ pub(super) fn resolve(address: &str, names: &Names) -> io::Result<Vec<Target>> {
 }
 
 impl Target {
-    /// A blocking socket of the right kind: the ring waits, not the socket.
+    /// Creates a socket for this target. It is a blocking one, because io_uring does the waiting.
     pub(super) fn socket(&self) -> io::Result<OwnedFd> {
         let family = match self {
             Target::Tcp(SocketAddr::V4(_)) => libc::AF_INET,
@@ -61,7 +62,7 @@ impl Target {
         if let Target::Tcp(address) = self {
             tune(descriptor)?;
             if address.ip().is_loopback() {
-                unpace(descriptor);
+                disable_pacing(descriptor);
             }
         }
         Ok(socket)
@@ -121,7 +122,7 @@ fn unix(path: &Path) -> io::Result<libc::sockaddr_un> {
     Ok(raw)
 }
 
-/// No delay, and probes of silent connections. Connections inherit them from their listener.
+/// Turns on `TCP_NODELAY` and keep-alive probes. Connections inherit them from their listener.
 fn tune(descriptor: RawFd) -> io::Result<()> {
     set(descriptor, libc::IPPROTO_TCP, libc::TCP_NODELAY, 1)?;
     set(descriptor, libc::SOL_SOCKET, libc::SO_KEEPALIVE, 1)?;
@@ -130,9 +131,9 @@ fn tune(descriptor: RawFd) -> io::Result<()> {
     set(descriptor, libc::IPPROTO_TCP, libc::TCP_KEEPCNT, KEEPALIVE_PROBES)
 }
 
-/// Within a machine there is no congestion to control, but BBR, where it is the default, sets a timer for every burst. A kernel that
-/// refuses leaves it as it was.
-fn unpace(descriptor: RawFd) {
+/// Switches a loopback socket to Reno. There is no congestion within a machine, but BBR, if it is the
+/// default, sets a pacing timer for every burst. If the kernel refuses, the socket stays as it is.
+fn disable_pacing(descriptor: RawFd) {
     let name = b"reno";
     let len = name.len() as libc::socklen_t;
     // SAFETY: pointer and length are those of a live array.
@@ -148,7 +149,8 @@ fn set(descriptor: RawFd, level: i32, option: i32, value: i32) -> io::Result<()>
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
-/// A listening socket. Of a path, a socket that an earlier process left there is removed; anything else there stays, and is an error.
+/// Creates a listening socket. For a path, it removes a socket that an earlier process left there. Any other
+/// file at the path stays, and is an error.
 pub(super) fn listen(address: &str) -> io::Result<OwnedFd> {
     let listener = match as_path(address) {
         Some(path) => {
@@ -162,7 +164,7 @@ pub(super) fn listen(address: &str) -> io::Result<OwnedFd> {
             let listener = TcpListener::bind(&crate::io::listener::resolve(address)?[..])?;
             tune(listener.as_raw_fd())?;
             if listener.local_addr()?.ip().is_loopback() {
-                unpace(listener.as_raw_fd());
+                disable_pacing(listener.as_raw_fd());
             }
             OwnedFd::from(listener)
         }
@@ -217,7 +219,8 @@ pub(super) enum End {
 
 /// The address of a socket's end: `host:port`, a path, or `unix` for an end without a name.
 pub(super) fn name(descriptor: RawFd, end: End) -> io::Result<String> {
-    // SAFETY: the caller's socket is open and stays open: `ManuallyDrop` does not close it. Of a `TcpStream` only name queries are made.
+    // SAFETY: the caller's socket is open, and stays open because `ManuallyDrop` does not close it. The
+    // `TcpStream` is only asked for addresses.
     let stream = ManuallyDrop::new(unsafe { TcpStream::from_raw_fd(descriptor) });
     let tcp = if end == End::Local { stream.local_addr() } else { stream.peer_addr() };
     match tcp {
@@ -242,7 +245,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn a_path_is_told_from_a_name() {
+    fn a_socket_path_is_distinguished_from_a_host_name() {
         let resolve = |address| resolve(address, &Names::new(Duration::from_secs(10)));
         assert_eq!(resolve("./sock").unwrap(), [Target::Unix("./sock".into())]);
         assert_eq!(resolve("127.0.0.1:7").unwrap(), [Target::Tcp("127.0.0.1:7".parse().unwrap())]);

@@ -11,7 +11,7 @@ use std::io;
 use std::os::fd::{FromRawFd, OwnedFd};
 
 impl Uring {
-    /// Takes in one result.
+    /// Processes one completion from the kernel.
     pub(super) fn complete(&mut self, raw: Raw, out: &mut Vec<Completion>) {
         match raw.name {
             IGNORED => {}
@@ -59,7 +59,7 @@ impl Uring {
             return;
         }
         match (open, accept_failure(raw.result)) {
-            (Some(descriptor), AcceptFailure::Passing) => self.arm_accept(descriptor, index),
+            (Some(descriptor), AcceptFailure::Transient) => self.arm_accept(descriptor, index),
             (Some(_), AcceptFailure::Exhausted) => {
                 self.counters.accepts_put_off += 1;
                 self.operations.remove(index);
@@ -112,7 +112,7 @@ impl Uring {
             received if 0 < received && !stopping && !self.capabilities.multishot_receive => {
                 return self.arm_receive(fd, index);
             }
-            // It would go on, but has taken the last buffer.
+            // The receive could continue, but it has used the last buffer.
             received if 0 < received && !stopping => return self.starve(fd, index),
             received if 0 < received => Outcome::Closed { stopped: true },
             _ if stopping => Outcome::Closed { stopped: true },
@@ -124,8 +124,9 @@ impl Uring {
         out.push(completion);
     }
 
-    /// Lends the buffers that a result of a receive filled: one, or with bundles several that stand one after another. What comes for
-    /// a closed socket goes back when all results are worked out: until then the order of the places must stay.
+    /// Lends the agent the buffers that a receive has filled: one, or with bundles several in consecutive
+    /// ring slots. Buffers filled for a closed socket are recycled only after all completions have been
+    /// processed, because the order of the slots must not change until then.
     fn deliver(&mut self, first: u16, received: i32, index: u32, open: bool, out: &mut Vec<Completion>) {
         let token = self.operations.get(index).token;
         let mut left = received.max(0) as usize;
@@ -147,17 +148,17 @@ impl Uring {
         }
     }
 
-    /// A receive found no buffer, or no more of them. It goes on when there is one (`feed`).
+    /// Suspends a receive that has run out of buffers. `feed` arms it again when a buffer is free.
     fn starve(&mut self, fd: Fd, index: u32) {
         let Pending::Receive { has_taken, .. } = self.operations.get(index).pending else {
             unreachable!("only receives are hungry");
         };
         self.counters.buffers_exhausted += 1;
-        self.sockets.get(fd).expect("only open sockets starve").receive = Receive::Hungry(index);
-        self.buffers.hungry[usize::from(has_taken)].push_back(index);
+        self.sockets.get(fd).expect("only open sockets starve").receive = Receive::Starved(index);
+        self.buffers.starved[usize::from(has_taken)].push_back(index);
     }
 
-    /// The receive is over.
+    /// Removes a finished receive and returns its final completion.
     pub(super) fn end_receive(&mut self, index: u32, outcome: Outcome) -> Completion {
         let Operation { token, pending: Pending::Receive { fd, .. } } = self.operations.remove(index) else {
             unreachable!("only receives end as receives");
@@ -274,25 +275,26 @@ impl Uring {
 }
 
 enum AcceptFailure {
-    /// Of one connection, or none at all.
-    Passing,
+    /// One connection failed, or there was no error. The listener still works.
+    Transient,
     /// Descriptors or memory ran out.
     Exhausted,
     /// The listener itself has failed.
-    Lasting,
+    Permanent,
 }
 
-/// What ended a multishot accept (accept(2): pending network errors of the new connection come back as errors of the call).
+/// Classifies the result that ended a multishot accept. According to accept(2), pending network errors of the
+/// new connection are returned as errors of the call.
 fn accept_failure(result: i32) -> AcceptFailure {
     match -result {
         libc::EMFILE | libc::ENFILE | libc::ENOBUFS | libc::ENOMEM => AcceptFailure::Exhausted,
         libc::EINTR | libc::EAGAIN | libc::ECONNABORTED | libc::EPROTO | libc::EPERM => {
-            AcceptFailure::Passing
+            AcceptFailure::Transient
         }
-        libc::ENETDOWN | libc::ENOPROTOOPT | libc::EHOSTDOWN | libc::ENONET => AcceptFailure::Passing,
-        libc::EHOSTUNREACH | libc::EOPNOTSUPP | libc::ENETUNREACH => AcceptFailure::Passing,
-        code if code <= 0 => AcceptFailure::Passing,
-        _ => AcceptFailure::Lasting,
+        libc::ENETDOWN | libc::ENOPROTOOPT | libc::EHOSTDOWN | libc::ENONET => AcceptFailure::Transient,
+        libc::EHOSTUNREACH | libc::EOPNOTSUPP | libc::ENETUNREACH => AcceptFailure::Transient,
+        code if code <= 0 => AcceptFailure::Transient,
+        _ => AcceptFailure::Permanent,
     }
 }
 

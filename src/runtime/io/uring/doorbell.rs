@@ -10,11 +10,11 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering, fence};
 
-/// The driver's thread is at work, and will look at its rings before it parks.
+/// The driver's thread is running, and will check its queues before it parks.
 const AWAKE: u32 = 0;
-/// Somebody rang since it last looked.
+/// Another thread has rung the bell since the driver last checked.
 const RUNG: u32 = 1;
-/// It sleeps, or is about to.
+/// The driver's thread is asleep, or about to sleep.
 const PARKED: u32 = 2;
 
 struct Shared {
@@ -22,7 +22,7 @@ struct Shared {
     event: OwnedFd,
 }
 
-/// The caller's side.
+/// A handle to the doorbell. Clones share its state.
 #[derive(Clone)]
 pub(super) struct Bell {
     shared: Arc<Shared>,
@@ -40,30 +40,35 @@ impl Bell {
         Ok(Bell { shared: Arc::new(Shared { state: AtomicU32::new(AWAKE), event }) })
     }
 
-    /// What the ring polls. It is never read: each write wakes the poll again, and the count cannot overflow in a lifetime.
+    /// The eventfd that the ring polls. It is never read: each write wakes the poll again, and the counter
+    /// cannot overflow in practice.
     pub(super) fn descriptor(&self) -> RawFd {
         self.shared.event.as_raw_fd()
     }
 
-    /// The driver's thread will now look at everything: rings heard so far are answered. True if there was one.
+    /// Clears the `RUNG` state, and returns whether it was set. The driver's thread calls it just before it
+    /// checks all its queues.
     pub(super) fn answer(&self) -> bool {
-        // The plain load keeps the common case off the bus. Seeing RUNG late only means hearing it at the next turn or at `sleep`.
+        // The plain load avoids an atomic write in the common case. If it misses `RUNG`, the next turn or
+        // `sleep` notices it.
         self.shared.state.load(Ordering::Relaxed) == RUNG
             && self.shared.state.swap(AWAKE, Ordering::SeqCst) == RUNG
     }
 
-    /// The driver's thread is about to sleep. False if somebody rang since `answer`: then it must not.
+    /// Announces that the driver's thread is about to sleep. Returns false if the bell has rung since
+    /// `answer`, in which case the thread must stay awake.
     pub(super) fn sleep(&self) -> bool {
         self.shared.state.compare_exchange(AWAKE, PARKED, Ordering::SeqCst, Ordering::SeqCst).is_ok()
     }
 
-    /// The driver's thread sleeps no more. A ring that ended the sleep stays to be answered.
+    /// Announces that the driver's thread is awake again. If the bell ended the sleep, the state stays `RUNG`
+    /// until `answer`.
     pub(super) fn wake(&self) {
-        // Failing means that somebody rang: RUNG stays for `answer`.
+        // The exchange fails if the bell has rung. `RUNG` then stays set for `answer`.
         let _ = self.shared.state.compare_exchange(PARKED, AWAKE, Ordering::SeqCst, Ordering::SeqCst);
     }
 
-    /// Whether somebody rang since `answer`; for a driver that spins.
+    /// Whether the bell has rung since `answer`. Used by a driver that spins.
     pub(super) fn has_rung(&self) -> bool {
         self.shared.state.load(Ordering::Acquire) == RUNG
     }
@@ -71,8 +76,9 @@ impl Bell {
 
 impl Doorbell for Bell {
     fn ring(&self) {
-        // What the caller pushed before must be visible to a driver that does not hear this ring: either we see PARKED and wake it, or
-        // it has yet to pass `sleep`, or its `answer` comes after our fence, and it looks at the rings after that.
+        // The driver must see whatever the caller queued before this call, even if the call does not wake it.
+        // Either we see `PARKED` and wake the driver, or it has yet to pass `sleep`, or its `answer` comes
+        // after our fence and it checks its queues after that.
         fence(Ordering::SeqCst);
         if self.shared.state.load(Ordering::Relaxed) == RUNG {
             return;

@@ -1,7 +1,8 @@
-//! [`Poller`]: takes the place of the ring where io_uring is refused.
+//! [`Poller`]: the epoll backend, which replaces io_uring where the kernel refuses it.
 //!
-//! It runs the driver's operations with plain system calls when epoll says that they can proceed, and reports the results that a ring
-//! would. So both backends share what the results mean (`complete`).
+//! It runs the driver's operations with plain system calls when epoll says that they can proceed, and reports
+//! results in the form of io_uring completions. Both backends therefore share the code that interprets the
+//! results (`complete`).
 
 use super::doorbell::Bell;
 use super::operations::{Operations, Pending};
@@ -15,13 +16,13 @@ use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::time::Duration;
 
-/// The flags of a ring's results: `IORING_CQE_F_BUFFER` and `IORING_CQE_F_MORE`.
+/// The io_uring completion flags `IORING_CQE_F_BUFFER` and `IORING_CQE_F_MORE`.
 const HAS_BUFFER: u32 = 1;
 const MORE: u32 = 2;
 const EVENTS_MAX: usize = 256;
 const TURN_ACCEPTS_MAX: usize = 64;
 const READ_BUFFERS_MAX: usize = 8;
-/// A busy thread asks for events no more often, because it turns several times for each batch.
+/// The minimum interval between polls on a busy thread, which runs several turns for each batch.
 const POLL_PAUSE: Duration = Duration::from_micros(20);
 const BROKEN: u32 = (libc::EPOLLHUP | libc::EPOLLERR) as u32;
 const ENDED: u32 = BROKEN | libc::EPOLLRDHUP as u32;
@@ -44,7 +45,7 @@ struct Watch {
 pub(super) struct Poller {
     epoll: OwnedFd,
     events: [libc::epoll_event; EVENTS_MAX],
-    /// By descriptor.
+    /// Indexed by file descriptor.
     watches: Vec<Watch>,
     /// Descriptors and directions that may be able to proceed. Each turn empties it.
     runnable: VecDeque<(RawFd, usize)>,
@@ -56,7 +57,7 @@ pub(super) struct Poller {
     pub workers: Workers,
 }
 
-/// The outcome of the last system call in the form of a ring's result.
+/// Converts a system call's return value to an io_uring result, in which an error is a negative errno.
 pub(super) fn result_of(returned: isize) -> i32 {
     if returned < 0 {
         -io::Error::last_os_error().raw_os_error().unwrap_or(libc::EIO)
@@ -124,7 +125,7 @@ impl Poller {
         self.start(socket, OUT, operation);
     }
 
-    /// Ends the operation of that direction, if there is one.
+    /// Ends the socket's operation in `direction` with `result`, if there is such an operation.
     pub fn finish(&mut self, socket: RawFd, direction: usize, result: i32) {
         let Some(operation) = self.watch(socket).operations[direction].take() else { return };
         self.results.push(Raw::last(operation, result));
@@ -135,7 +136,8 @@ impl Poller {
         }
     }
 
-    /// Before a socket is closed or passed on.
+    /// Cancels a socket's operations and stops watching it. Call it before the socket is closed or handed
+    /// over.
     pub fn forget(&mut self, socket: RawFd) {
         let watch = std::mem::take(self.watch(socket));
         self.results.extend(
@@ -146,7 +148,8 @@ impl Poller {
         }
     }
 
-    /// Runs what can proceed. Without any result, it waits for at most `limit`. Returns whether it has asked for events.
+    /// Runs the operations that can proceed. If none has a result, waits for at most `limit`. Returns whether
+    /// it polled for events.
     pub fn enter(
         &mut self,
         operations: &mut Operations,
@@ -185,7 +188,8 @@ impl Poller {
             (self.epoll.as_raw_fd(), self.events.as_mut_ptr(), limit.min(Duration::from_secs(3600)));
         if self.is_precise && !limit.is_zero() {
             let limit = libc::timespec { tv_sec: limit.as_secs() as _, tv_nsec: limit.subsec_nanos().into() };
-            // SAFETY: `events` has that many places, and it and `limit` outlive the call. There is no signal mask.
+            // SAFETY: `events` has `EVENTS_MAX` elements, and it and `limit` outlive the call. There is no
+            // signal mask.
             match result_of(unsafe {
                 libc::syscall(libc::SYS_epoll_pwait2, epoll, events, EVENTS_MAX, &limit, 0usize, 0usize)
             } as isize)
@@ -226,7 +230,8 @@ impl Poller {
                 libc::sendmsg(socket, sending.describe_left(), libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT)
             }),
             Pending::Connect(connecting) => {
-                // SAFETY: the address has that length, and outlives the call. A repeated call tells how the first has ended.
+                // SAFETY: the address has that length, and outlives the call. A repeated call returns the
+                // outcome of the first.
                 match -result_of(unsafe {
                     libc::connect(
                         socket,
@@ -237,7 +242,7 @@ impl Poller {
                 {
                     libc::EISCONN => 0,
                     libc::EINPROGRESS | libc::EALREADY => -libc::EAGAIN,
-                    // The backlog of a Unix socket is full. No event would say when it has room.
+                    // The backlog of a Unix socket is full. No event would signal when it has space again.
                     libc::EAGAIN => -libc::ECONNREFUSED,
                     error => -error,
                 }

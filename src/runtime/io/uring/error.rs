@@ -2,7 +2,7 @@
 
 use std::io;
 
-/// The driver could not be made. The node says so and exits with the I/O code.
+/// The driver could not be created. The node reports the error and exits with the exit code for I/O errors.
 #[derive(Debug, thiserror::Error)]
 pub enum DriverError {
     /// A sysctl disables io_uring.
@@ -34,7 +34,7 @@ pub enum DriverError {
         /// The missing feature.
         need: &'static str,
     },
-    /// Not enough memory, of the lockable kind or any.
+    /// Not enough memory, or not enough lockable memory.
     #[error(
         "the kernel has no memory for {what} (RLIMIT_MEMLOCK is {memlock}); raise the limit to 8 MiB or more \
          (`ulimit -l 8192`; systemd: LimitMEMLOCK=8M; docker: --ulimit memlock=8388608) or the container's memory limit"
@@ -55,7 +55,7 @@ pub enum DriverError {
     },
 }
 
-/// What the machine says about itself, for telling refusals apart.
+/// The system settings that explain why the kernel refused io_uring.
 pub(super) struct Machine {
     /// `kernel.io_uring_disabled`, 0 where the kernel has no such switch.
     pub switch: u8,
@@ -81,7 +81,7 @@ impl Machine {
         }
     }
 
-    /// Names the reason behind a refusal of `what`.
+    /// Turns the kernel's error for the step `what` into an error that names the cause.
     pub(super) fn explain(&self, what: &'static str, source: io::Error) -> DriverError {
         match source.raw_os_error() {
             Some(libc::EPERM | libc::EACCES | libc::ENOSYS) if 0 < self.switch => {
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn each_refusal_names_its_cure() {
+    fn each_refusal_names_its_remedy() {
         assert!(explain(2, false, libc::EPERM).contains("kernel.io_uring_disabled = 2"));
         assert!(explain(1, false, libc::EPERM).contains("kernel.io_uring_group"));
         assert!(explain(0, true, libc::EPERM).contains("seccomp"));

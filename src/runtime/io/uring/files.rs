@@ -14,18 +14,18 @@ struct Open {
 
 #[derive(Default)]
 pub(super) struct Files {
-    places: Vec<Option<Open>>,
+    slots: Vec<Option<Open>>,
 }
 
 impl Files {
-    /// Opens a file for its owner only: what is in it is nobody else's.
+    /// Opens a file. A new file is accessible only to its owner.
     pub(super) fn open(&mut self, path: &Path, options: OpenOptions) -> io::Result<FileId> {
         let mut how = std::fs::OpenOptions::new();
         how.read(true).write(options.write).create(options.create).mode(0o600);
         let direct = options.direct.then(|| how.clone().custom_flags(libc::O_DIRECT).open(path));
         let open = match direct {
             Some(Ok(file)) => Open { file, direct: true },
-            // The file system cannot; the caller asks `is_direct` and warns.
+            // The file system does not support direct I/O. The caller checks `is_direct` and warns.
             Some(Err(error)) if error.raw_os_error() == Some(libc::EINVAL) => {
                 Open { file: how.open(path)?, direct: false }
             }
@@ -35,16 +35,16 @@ impl Files {
         if options.create {
             overwrite_in_place(&open.file);
         }
-        let place = self.places.iter().position(Option::is_none).unwrap_or(self.places.len());
-        if place == self.places.len() {
-            self.places.push(None);
+        let slot = self.slots.iter().position(Option::is_none).unwrap_or(self.slots.len());
+        if slot == self.slots.len() {
+            self.slots.push(None);
         }
-        self.places[place] = Some(open);
-        Ok(FileId(place as u32))
+        self.slots[slot] = Some(open);
+        Ok(FileId(slot as u32))
     }
 
     pub(super) fn close(&mut self, file: FileId) {
-        let open = self.places.get_mut(file.0 as usize).and_then(Option::take);
+        let open = self.slots.get_mut(file.0 as usize).and_then(Option::take);
         assert!(open.is_some(), "{file:?} is not open");
     }
 
@@ -61,7 +61,7 @@ impl Files {
     }
 
     fn get(&self, file: FileId) -> &Open {
-        let open = self.places.get(file.0 as usize).and_then(Option::as_ref);
+        let open = self.slots.get(file.0 as usize).and_then(Option::as_ref);
         open.unwrap_or_else(|| panic!("{file:?} is not open"))
     }
 }

@@ -12,16 +12,16 @@ use std::time::Duration;
 
 type Lookup = fn(&str) -> io::Result<Vec<SocketAddr>>;
 
-/// What is known of a name.
+/// The cache entry of a host name.
 #[derive(Default)]
 struct Known {
     /// The addresses that the name last resolved to.
     addresses: Vec<SocketAddr>,
-    /// A thread is looking it up.
+    /// Whether a thread is resolving the name.
     is_asked: bool,
 }
 
-/// All names that were asked for.
+/// A cache of every host name that has been looked up.
 pub(super) struct Names {
     known: Arc<Mutex<SortedMap<String, Known>>>,
     lookup: Lookup,
@@ -37,7 +37,8 @@ impl Names {
         Names { known: Arc::default(), lookup, within }
     }
 
-    /// What `host:port` means, or meant last if that cannot be told now.
+    /// Resolves `host:port`. If the lookup fails or takes too long, returns the addresses that the name last
+    /// resolved to.
     pub fn look_up(&self, name: &str) -> io::Result<Vec<SocketAddr>> {
         if let Ok(address) = name.parse() {
             return Ok(vec![address]);
@@ -69,7 +70,7 @@ impl Names {
                 entry.addresses.clone_from(addresses);
             }
             drop(known);
-            // Whoever asked may have gone on.
+            // The caller may have stopped waiting.
             let _gone = tell.send(found);
         };
         match std::thread::Builder::new().name("names".into()).spawn(look) {
@@ -105,10 +106,10 @@ mod tests {
     }
 
     #[test]
-    fn a_resolver_that_is_silent_keeps_nobody_waiting_and_what_a_name_meant_last_counts() {
+    fn an_unresponsive_resolver_does_not_block_and_cached_addresses_are_used() {
         let names = Names::by(lookup, Duration::from_millis(20));
         let meaning = vec![([10, 0, 0, 1], 7).into()];
-        // It may answer late on a busy machine.
+        // The lookup may finish late on a busy machine.
         while names.look_up("a:7").is_err() {}
         assert_eq!(names.look_up("127.0.0.1:9").unwrap()[0].to_string(), "127.0.0.1:9");
         IS_SILENT.store(true, Ordering::Release);

@@ -9,10 +9,10 @@ use io_uring::squeue::Entry;
 use io_uring::{opcode, types};
 use std::os::fd::{OwnedFd, RawFd};
 
-/// Most parts that one system call takes (`IOV_MAX`); more are sent in several.
+/// The maximum number of parts in one system call (`IOV_MAX`). A send with more parts takes several calls.
 const PARTS_MAX: usize = 1024;
 const SEND_FLAGS: i32 = libc::MSG_NOSIGNAL | libc::MSG_WAITALL;
-/// Spare send blocks that are kept.
+/// The maximum number of `Sending` values kept for reuse.
 const SPARE_MAX: usize = 256;
 
 pub(super) struct Operation {
@@ -28,7 +28,7 @@ pub(super) enum Pending {
     Receive {
         fd: Fd,
         stopping: bool,
-        /// It has taken buffers since it was armed.
+        /// Whether the receive has used a buffer since it was last armed.
         has_taken: bool,
     },
     Send {
@@ -37,7 +37,8 @@ pub(super) enum Pending {
     },
     Write(Transfer),
     Read(Transfer),
-    /// The directory, open for as long as the kernel needs it; none where space is set aside in a file.
+    /// A directory sync, with the directory kept open while the kernel needs it. `None` for `Op::Allocate`,
+    /// which completes in the same way.
     Sync(Option<std::fs::File>),
 }
 
@@ -49,7 +50,7 @@ pub(super) struct Connecting {
     pub(super) later: Vec<super::address::Target>,
 }
 
-/// A file operation.
+/// A file read or write.
 pub(super) struct Transfer {
     pub(super) descriptor: RawFd,
     pub(super) file: FileId,
@@ -59,12 +60,13 @@ pub(super) struct Transfer {
     pub(super) progress: Progress,
 }
 
-/// A send: the parts, and what is left of them in the kernel's form. Lives in a box, since the kernel holds its address.
+/// A send in progress: its parts, and the unsent remainder as iovecs. It is boxed because the kernel holds
+/// its address.
 pub(super) struct Sending {
     parts: Vec<Bytes>,
     /// Points into `parts`, whose bytes do not move when the vector does.
     left: Vec<libc::iovec>,
-    /// Index in `left` of the first that is not through.
+    /// The index in `left` of the first part that is not fully sent.
     first: usize,
     header: libc::msghdr,
     total: usize,
@@ -96,7 +98,7 @@ impl Sending {
         (self.first, self.parts, self.must_copy) = (0, parts, false);
     }
 
-    /// Takes in that `sent` bytes are through. True when all are.
+    /// Records that `sent` more bytes were sent. Returns true once all have been.
     pub(super) fn advance(&mut self, sent: usize) -> bool {
         let mut sent = sent;
         while 0 < sent {
@@ -112,7 +114,8 @@ impl Sending {
         self.first == self.left.len()
     }
 
-    /// The request for what is left. A single part goes without a message header, which is cheaper.
+    /// The request that sends the remainder. A single part is sent without a message header, which is
+    /// cheaper.
     pub(super) fn entry(&mut self, descriptor: RawFd) -> Entry {
         let descriptor = types::Fd(descriptor);
         if let [part] = &self.left[self.first..] {
@@ -150,7 +153,7 @@ impl Sending {
 }
 
 impl Transfer {
-    /// What is left, for a worker thread.
+    /// The system call with which a worker thread transfers the remainder.
     pub(super) fn call(&mut self, is_write: bool) -> (RawFd, Call) {
         let left = self.progress.left();
         let (offset, rest) = (self.offset + left.start as u64, &mut self.buffer.memory.bytes_mut()[left]);
@@ -169,7 +172,7 @@ impl Transfer {
         if self.durable { libc::RWF_DSYNC } else { 0 }
     }
 
-    /// The write or read of what is left.
+    /// The request that writes the remainder.
     pub(super) fn write(&self, registered: Option<u16>) -> Entry {
         let left = self.progress.left();
         let (descriptor, offset) = (types::Fd(self.descriptor), self.offset + left.start as u64);
@@ -199,10 +202,11 @@ impl Transfer {
     }
 }
 
-/// The operations, by the number that the kernel hands back with a result. A number is free after an operation's last result only.
+/// The operations in flight, by the index that the kernel returns with each result. An index is reused only
+/// after its operation's last result.
 #[derive(Default)]
 pub(super) struct Operations {
-    places: Vec<Option<Operation>>,
+    slots: Vec<Option<Operation>>,
     free: Vec<u32>,
     #[allow(clippy::vec_box, reason = "the boxes are what is spared: the kernel wants stable addresses")]
     spare: Vec<Box<Sending>>,
@@ -212,39 +216,40 @@ impl Operations {
     pub(super) fn insert(&mut self, operation: Operation) -> u32 {
         match self.free.pop() {
             Some(index) => {
-                self.places[index as usize] = Some(operation);
+                self.slots[index as usize] = Some(operation);
                 index
             }
             None => {
-                self.places.push(Some(operation));
-                (self.places.len() - 1) as u32
+                self.slots.push(Some(operation));
+                (self.slots.len() - 1) as u32
             }
         }
     }
 
     pub(super) fn get(&mut self, index: u32) -> &mut Operation {
-        self.places[index as usize].as_mut().expect("a result of an operation that is over")
+        self.slots[index as usize].as_mut().expect("a result of an operation that is over")
     }
 
     pub(super) fn remove(&mut self, index: u32) -> Operation {
-        let operation = self.places[index as usize].take().expect("a result of an operation that is over");
+        let operation = self.slots[index as usize].take().expect("a result of an operation that is over");
         self.free.push(index);
         operation
     }
 
-    /// Operations that are not over.
+    /// The number of unfinished operations.
     pub(super) fn outstanding(&self) -> usize {
-        self.places.len() - self.free.len()
+        self.slots.len() - self.free.len()
     }
 
-    /// A block for sending these parts.
+    /// Returns a `Sending` for these parts, reusing a spare one if possible.
     pub(super) fn sending(&mut self, parts: Vec<Bytes>) -> Box<Sending> {
         let mut sending = self.spare.pop().unwrap_or_else(Sending::new);
         sending.fill(parts);
         sending
     }
 
-    /// The block is done with: its parts, emptied, and how many bytes they were.
+    /// Recycles a finished `Sending`. Returns its vector of parts, now empty, and their total length in
+    /// bytes.
     pub(super) fn sent(&mut self, mut sending: Box<Sending>) -> (Vec<Bytes>, usize) {
         let mut parts = std::mem::take(&mut sending.parts);
         parts.clear();
@@ -262,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_short_send_goes_on_where_it_stopped() {
+    fn a_short_send_resumes_where_it_stopped() {
         let parts = ["ab", "", "cde", "f"].map(|part| Bytes::from_static(part.as_bytes())).to_vec();
         let mut operations = Operations::default();
         let mut sending = operations.sending(parts);

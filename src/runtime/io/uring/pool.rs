@@ -10,16 +10,18 @@ use crate::io::driver::Buffer;
 use io_uring::IoUring;
 use std::io;
 
-/// Bytes of a part of the huge page. It holds a full batch of commands with its headers. There are seven: more than a log has in flight.
+/// The size of one slice of the huge page. It holds a full batch of commands with its headers. A page has
+/// seven slices, which is more than a log has writes in flight.
 const PART_BYTES: usize = 288 << 10;
-/// Whole huge pages, which are mapped when long batches first need them.
+/// The maximum number of whole huge pages. Each is mapped when a long batch first needs it.
 const WHOLE_PAGES_MAX: usize = 4;
-/// Unregistered blocks that are kept for their next use, and the largest that is.
+/// The maximum number and size of the heap buffers that are kept for reuse.
 const SPARE_MAX: usize = 16;
 const SPARE_BYTES_MAX: usize = 1 << 20;
 
 pub(super) struct Pool {
-    /// Where each registered buffer lies; a buffer of another driver is told by not lying there.
+    /// The address of each registered buffer. It distinguishes this driver's buffers from those of another
+    /// driver.
     addresses: Vec<*const u8>,
     bytes_each: usize,
     free: Vec<Buffer>,
@@ -47,8 +49,8 @@ impl Pool {
             })
             .collect();
         let registered = if let Some(uring) = uring.filter(|_| !blocks.is_empty()) {
-            // SAFETY: the blocks are live now, and the kernel pins their pages: should a buffer be dropped before the ring is gone, the
-            // pinned pages are only no longer ours.
+            // SAFETY: the blocks are live now, and the kernel pins their pages. If a buffer is dropped before
+            // the ring, its pages stay pinned, which is harmless.
             unsafe { uring.submitter().register_buffers(&blocks) }
         } else {
             Ok(())
@@ -59,7 +61,7 @@ impl Pool {
             Err(error) => return Err(error),
         }
         let addresses = free.iter().map(|buffer| buffer.memory.bytes().as_ptr()).collect();
-        // The first is taken first.
+        // Buffers are popped from the end, so this hands out buffer 0 first.
         free.reverse();
         let parts = AlignedMemory::parts_of_huge_page(PART_BYTES);
         Ok(Pool {
@@ -121,7 +123,7 @@ impl Pool {
         }
     }
 
-    /// The kernel's number of a buffer that is registered with this ring.
+    /// The buffer's registration index, if it is registered with this ring.
     pub(super) fn index(&self, buffer: &Buffer) -> Option<u16> {
         let index = buffer.registered?;
         (self.addresses.get(usize::from(index)) == Some(&buffer.memory.bytes().as_ptr())).then_some(index)

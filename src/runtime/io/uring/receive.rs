@@ -1,9 +1,11 @@
-//! The receive buffers of a core: a ring of provided buffers that the kernel takes from as bytes come in.
+//! The receive buffers of a core: an io_uring ring of provided buffers, which the kernel fills as bytes
+//! arrive.
 //!
-//! They are shared by all sockets of the core, so idle connections cost none. They are no registered memory.
+//! All sockets of the core share them, so an idle connection needs none. They are not registered memory.
 //!
-//! Some kernels refuse to register a buffer ring (reported for builds of Ubuntu's 6.8). There each buffer goes back to the kernel with an
-//! `IORING_OP_PROVIDE_BUFFERS` request, which costs one more submission per buffer and rules out bundles.
+//! Some kernels refuse to register a buffer ring (reported for builds of Ubuntu's 6.8). There each buffer
+//! goes back to the kernel with an `IORING_OP_PROVIDE_BUFFERS` request, which costs one more submission per
+//! buffer and rules out bundles.
 
 use super::{IGNORED, PROVIDE};
 use crate::io::aligned::AlignedMemory;
@@ -18,26 +20,28 @@ use std::sync::atomic::{AtomicU16, Ordering};
 pub(super) const GROUP: u16 = 0;
 
 pub(super) struct ReceiveBuffers {
-    /// Entries that the kernel reads; the tail lies in the first one's spare field. `None` if the kernel refused the ring.
+    /// The entries that the kernel reads. The ring's tail is stored in the first entry's spare field. `None`
+    /// if the kernel refused the ring.
     ring: Option<AlignedMemory>,
-    /// With epoll: the buffers that hold nothing. The last is used first, because it is in the cache.
+    /// With epoll: the free buffers. The last is used first, because it is still in the CPU cache.
     free: Option<Vec<u16>>,
     memory: AlignedMemory,
     bytes_each: usize,
     count: u16,
-    /// What was published last; the kernel's own head runs behind it.
+    /// The ring's tail as last published. The kernel's head follows it.
     tail: u16,
-    /// Buffers that agents hold. Invariant: at most `count`.
+    /// The number of buffers that agents hold. Invariant: at most `count`.
     lent: u16,
-    /// Which buffer stands at each place of the ring: a bundle takes the following places.
-    at_place: Vec<u16>,
-    /// Where each buffer stands or stood last.
-    place_of: Vec<u16>,
+    /// The buffer in each slot of the ring. A bundle uses consecutive slots.
+    buffer_in_slot: Vec<u16>,
+    /// The current or most recent slot of each buffer.
+    slot_of: Vec<u16>,
     is_lent: Vec<bool>,
-    /// Sockets whose receive found no buffer, or none more, by the index of their operation, in the order of their hunger: those that have
-    /// taken none since they were armed, and the others.
-    pub(super) hungry: [VecDeque<u32>; 2],
-    /// Lent, but nobody's: they came for sockets that are closed. Recycled at the end of a `reap`.
+    /// The operation indexes of the receives that wait for a buffer, oldest first. The first queue has those
+    /// that have used no buffer since they were armed, and the second has the others.
+    pub(super) starved: [VecDeque<u32>; 2],
+    /// Buffers that were filled for sockets that have since been closed. They count as lent until the end of
+    /// `reap` recycles them.
     pub(super) unwanted: Vec<u16>,
 }
 
@@ -65,10 +69,10 @@ impl ReceiveBuffers {
             count,
             tail: 0,
             lent: 0,
-            at_place: vec![0; usize::from(count)],
-            place_of: vec![0; usize::from(count)],
+            buffer_in_slot: vec![0; usize::from(count)],
+            slot_of: vec![0; usize::from(count)],
             is_lent: vec![false; usize::from(count)],
-            hungry: Default::default(),
+            starved: Default::default(),
             unwanted: Vec::new(),
         };
         if buffers.has_ring() {
@@ -112,11 +116,11 @@ impl ReceiveBuffers {
     }
 
     /// Removes a finished receive from the queues of those that wait for buffers.
-    pub(super) fn forget_hungry(&mut self, index: u32) {
-        self.hungry.iter_mut().for_each(|queue| queue.retain(|hungry| *hungry != index));
+    pub(super) fn forget_starved(&mut self, index: u32) {
+        self.starved.iter_mut().for_each(|queue| queue.retain(|starved| *starved != index));
     }
 
-    /// The kernel has put bytes into this buffer.
+    /// Marks a buffer that the kernel has filled as lent.
     pub(super) fn lend(&mut self, buffer: u16) {
         assert!(buffer < self.count);
         assert!(!self.is_lent[usize::from(buffer)]);
@@ -126,8 +130,8 @@ impl ReceiveBuffers {
 
     /// The buffer that the kernel takes after this one.
     pub(super) fn next(&self, buffer: u16) -> u16 {
-        let place = (self.place_of[usize::from(buffer)] + 1) & (self.count - 1);
-        self.at_place[usize::from(place)]
+        let slot = (self.slot_of[usize::from(buffer)] + 1) & (self.count - 1);
+        self.buffer_in_slot[usize::from(slot)]
     }
 
     /// Gives a lent buffer to the kernel again. Without a buffer ring, returns the request that the caller must submit for that.
@@ -164,14 +168,14 @@ impl ReceiveBuffers {
     /// Appends a buffer to the buffer ring.
     fn publish(&mut self, buffer: u16) {
         let ring = self.ring.as_mut().expect("the caller checked that there is a ring");
-        let place = self.tail & (self.count - 1);
-        self.at_place[usize::from(place)] = buffer;
-        self.place_of[usize::from(buffer)] = place;
+        let slot = self.tail & (self.count - 1);
+        self.buffer_in_slot[usize::from(slot)] = buffer;
+        self.slot_of[usize::from(buffer)] = slot;
         let start = self.memory.bytes().as_ptr() as u64 + usize::from(buffer) as u64 * self.bytes_each as u64;
         let entries = ring.bytes_mut().as_mut_ptr().cast::<BufRingEntry>();
-        // SAFETY: `place` is below the count that `ring` was sized for; the kernel does not read this entry before the tail is
+        // SAFETY: `slot` is below the count that `ring` was sized for; the kernel does not read this entry before the tail is
         // published. The setters leave the spare field, where the tail is, alone.
-        let entry = unsafe { &mut *entries.add(usize::from(place)) };
+        let entry = unsafe { &mut *entries.add(usize::from(slot)) };
         entry.set_addr(start);
         entry.set_len(self.bytes_each as u32);
         entry.set_bid(buffer);
@@ -181,7 +185,7 @@ impl ReceiveBuffers {
         tail.store(self.tail, Ordering::Release);
     }
 
-    /// Buffers that are not in agents' hands.
+    /// The number of buffers that no agent holds.
     pub(super) fn left(&self) -> u16 {
         self.count - self.lent
     }

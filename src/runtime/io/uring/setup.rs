@@ -9,35 +9,39 @@ use std::time::Duration;
 /// The kernel's submission thread sleeps after this long without work.
 const SQPOLL_IDLE_MS: u32 = 5;
 
-/// What the node's configuration says about a core's ring. All memory of a driver follows from these.
+/// The configuration of a core's ring. It determines all of a driver's memory use.
 #[derive(Clone, Copy, Debug)]
 pub struct UringOptions {
-    /// Submissions that fit before the kernel must be entered; 80 bytes each.
+    /// The size of the submission queue, at 80 bytes per entry. When it is full, the driver must enter the
+    /// kernel.
     pub submissions: u32,
-    /// Completions that fit; 16 bytes each. More are kept by the kernel, at a cost.
+    /// The size of the completion queue, at 16 bytes per entry. The kernel keeps any overflow, at a cost.
     pub completions: u32,
-    /// Receive buffers of the core, a power of two. They bound how many receives are taken up between two turns.
+    /// The number of the core's receive buffers, a power of two. It limits how many receives complete between
+    /// two turns.
     pub receive_buffers: u16,
-    /// Bytes of each. All together should stay in the second-level cache.
+    /// The size of each receive buffer. Together they should fit in the L2 cache.
     pub receive_bytes: u32,
     /// Buffers for short durable writes that are registered with the kernel; they count against `RLIMIT_MEMLOCK`.
     pub write_buffers: u16,
-    /// Bytes of each; a multiple of 4096.
+    /// The size of each write buffer, a multiple of 4096.
     pub write_bytes: usize,
-    /// `park` polls instead of sleeping: lower latency for a whole core.
+    /// Makes `park` poll instead of sleeping, which lowers latency but uses a whole core.
     pub spin: bool,
-    /// For so long whoever connects by name waits for what that means. Who asks again later finds it.
+    /// How long a connect waits for its host name to resolve. A slower lookup continues, and a later connect
+    /// uses its result.
     pub names_within: Duration,
     /// Let one receive fill several buffers, where the kernel can.
     pub receive_bundles: bool,
 }
 
 impl UringOptions {
-    /// What a node uses unless told otherwise: 256 KiB of receive buffers, 32 KiB of registered memory.
+    /// A node's defaults: 256 KiB of receive buffers and 32 KiB of registered memory.
     pub const NODE: UringOptions = UringOptions {
         submissions: 256,
         completions: 2048,
-        // Of 16 x 16, 32 x 8 and 64 x 4 KiB these cost least CPU with 64 pipelining connections.
+        // Among 16 x 16, 32 x 8 and 64 x 4 KiB, this choice used the least CPU with 64 pipelining
+        // connections.
         receive_buffers: 32,
         receive_bytes: 8 * 1024,
         write_buffers: 4,
@@ -52,21 +56,21 @@ impl UringOptions {
 const _: () =
     assert!(UringOptions::NODE.write_buffers as usize * UringOptions::NODE.write_bytes < 384 * 1024);
 
-/// How a ring takes in what has completed.
+/// How the kernel processes a ring's completions.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mode {
-    /// Completions are worked out when the thread asks for them, all at once (Linux 6.1).
+    /// The kernel processes completions all at once, when the thread asks for them (Linux 6.1).
     Deferred,
-    /// The kernel never interrupts the thread for them (Linux 6.0).
+    /// The kernel never interrupts the thread to process completions (Linux 6.0).
     SingleIssuer,
-    /// As before, and receives are armed one by one (Linux 5.19).
+    /// Like `SingleIssuer`, but a receive must be armed again after each result (Linux 5.19).
     Cooperative,
 }
 
-/// What this machine's kernel offers; for the line that a node prints at its start.
+/// The io_uring features of this machine's kernel. A node prints them at start-up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Capabilities {
-    /// How completions are taken in.
+    /// How completions are processed.
     pub mode: Mode,
     /// Receives stay armed.
     pub multishot_receive: bool,
@@ -102,7 +106,7 @@ impl fmt::Display for Capabilities {
     }
 }
 
-/// The best ring that the kernel gives.
+/// Creates a ring in the best mode that the kernel supports.
 pub(super) fn build(options: &UringOptions, sqpoll: bool) -> Result<(IoUring, Capabilities), DriverError> {
     let machine = Machine::look();
     let granted = |ring: IoUring, mode| {
@@ -127,7 +131,7 @@ pub(super) fn build(options: &UringOptions, sqpoll: bool) -> Result<(IoUring, Ca
     for mode in [Mode::Deferred, Mode::SingleIssuer, Mode::Cooperative] {
         match builder(mode, options).build(options.submissions) {
             Ok(ring) => return Ok(granted(ring, mode)),
-            // An older kernel refuses flags that it does not know with EINVAL: one rung down.
+            // An older kernel refuses unknown flags with EINVAL. Try the next mode.
             Err(error) if error.raw_os_error() == Some(libc::EINVAL) => refusal = Some(error),
             Err(error) => return Err(machine.explain("the ring", error)),
         }
@@ -144,7 +148,7 @@ fn common(options: &UringOptions) -> Builder {
 
 fn builder(mode: Mode, options: &UringOptions) -> Builder {
     let mut builder = common(options);
-    // With the flag, an empty ring that has nothing to run costs no system call.
+    // With the taskrun flag, checking an idle ring needs no system call.
     match mode {
         Mode::Deferred => builder.setup_single_issuer().setup_defer_taskrun().setup_taskrun_flag(),
         Mode::SingleIssuer => builder.setup_single_issuer().setup_coop_taskrun().setup_taskrun_flag(),
@@ -160,7 +164,7 @@ pub(crate) fn probe() -> Result<(), DriverError> {
     used.map_err(|error| Machine::look().explain("the ring", error))
 }
 
-/// With epoll, receives stay armed, and there is nothing else of a ring.
+/// The capabilities of the epoll backend: receives stay armed, and no other io_uring feature applies.
 pub(super) fn without_ring() -> Capabilities {
     Capabilities {
         mode: Mode::Cooperative,

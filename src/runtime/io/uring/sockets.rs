@@ -6,28 +6,30 @@ use crate::io::driver::{Fd, Token};
 use std::collections::VecDeque;
 use std::os::fd::{IntoRawFd, OwnedFd, RawFd};
 
-/// A name has this many bits for the place, and 11 for the generation. The highest is for ends that the kernel does not know (`io::pipe`).
-const PLACE_BITS: u32 = 20;
-const PLACE_MASK: u32 = (1 << PLACE_BITS) - 1;
-const GENERATION_MASK: u32 = (1 << (31 - PLACE_BITS)) - 1;
-/// Most sockets of a driver.
-pub(super) const SOCKETS_MAX: usize = 1 << PLACE_BITS;
+/// An `Fd` has this many bits for the index, and 11 for the generation. Its highest bit marks in-memory
+/// connections, which the kernel does not know (`io::pipe`).
+const SLOT_BITS: u32 = 20;
+const SLOT_MASK: u32 = (1 << SLOT_BITS) - 1;
+const GENERATION_MASK: u32 = (1 << (31 - SLOT_BITS)) - 1;
+/// The maximum number of sockets per driver.
+pub(super) const SOCKETS_MAX: usize = 1 << SLOT_BITS;
 
 /// What a socket's receive is doing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Receive {
-    /// Nothing was asked for.
+    /// No receive has been started.
     Idle,
-    /// The kernel has it, under this operation.
+    /// The receive with this operation index is armed in the kernel.
     Armed(u32),
-    /// It found no buffer and waits in `ReceiveBuffers::hungry`, under this operation.
-    Hungry(u32),
+    /// The receive with this operation index found no buffer, and waits in `ReceiveBuffers::starved`.
+    Starved(u32),
 }
 
 pub(super) struct Socket {
     pub(super) descriptor: RawFd,
     generation: u32,
-    /// Operations that name this socket and are not over. A closed socket's place is free when this is zero.
+    /// The number of unfinished operations on this socket. A closed socket's slot is free when it reaches
+    /// zero.
     outstanding: u32,
     pub(super) receive: Receive,
     /// Sends must not overtake one another, so there is one at a time.
@@ -37,21 +39,21 @@ pub(super) struct Socket {
 
 #[derive(Default)]
 pub(super) struct Sockets {
-    places: Vec<Socket>,
-    /// Oldest first, so that a generation comes back as late as possible.
+    slots: Vec<Socket>,
+    /// The free slots, oldest first, so that an `Fd` value repeats as late as possible.
     free: VecDeque<u32>,
 }
 
-fn place(fd: Fd) -> usize {
-    (fd.0 & PLACE_MASK) as usize
+fn slot(fd: Fd) -> usize {
+    (fd.0 & SLOT_MASK) as usize
 }
 
 impl Sockets {
-    /// Takes a socket in; gives it back when the table is full.
+    /// Adds a socket. Returns it as the error if the table is full.
     pub(super) fn insert(&mut self, socket: OwnedFd) -> Result<Fd, OwnedFd> {
-        let place = match self.free.pop_front() {
-            Some(place) => place,
-            None if self.places.len() < SOCKETS_MAX => {
+        let slot = match self.free.pop_front() {
+            Some(slot) => slot,
+            None if self.slots.len() < SOCKETS_MAX => {
                 let fresh = Socket {
                     descriptor: -1,
                     generation: 0,
@@ -60,33 +62,33 @@ impl Sockets {
                     sending: false,
                     open: false,
                 };
-                self.places.push(fresh);
-                (self.places.len() - 1) as u32
+                self.slots.push(fresh);
+                (self.slots.len() - 1) as u32
             }
             None => return Err(socket),
         };
-        let entry = &mut self.places[place as usize];
+        let entry = &mut self.slots[slot as usize];
         assert!(!entry.open);
         assert_eq!(entry.outstanding, 0);
         entry.generation = (entry.generation + 1) & GENERATION_MASK;
         entry.descriptor = socket.into_raw_fd();
         (entry.receive, entry.sending, entry.open) = (Receive::Idle, false, true);
-        Ok(Fd(place | entry.generation << PLACE_BITS))
+        Ok(Fd(slot | entry.generation << SLOT_BITS))
     }
 
-    /// The socket of this name, if it is open.
+    /// The socket of `fd`, if it is open.
     pub(super) fn get(&mut self, fd: Fd) -> Option<&mut Socket> {
-        let socket = self.places.get_mut(place(fd))?;
-        (socket.open && socket.generation == fd.0 >> PLACE_BITS).then_some(socket)
+        let socket = self.slots.get_mut(slot(fd))?;
+        (socket.open && socket.generation == fd.0 >> SLOT_BITS).then_some(socket)
     }
 
-    /// The descriptor of this name, if it is open.
+    /// The descriptor of `fd`, if it is open.
     pub(super) fn descriptor(&self, fd: Fd) -> Option<RawFd> {
-        let socket = self.places.get(place(fd))?;
-        (socket.open && socket.generation == fd.0 >> PLACE_BITS).then_some(socket.descriptor)
+        let socket = self.slots.get(slot(fd))?;
+        (socket.open && socket.generation == fd.0 >> SLOT_BITS).then_some(socket.descriptor)
     }
 
-    /// An operation that names this socket begins.
+    /// Records that an operation on `fd` has begun.
     pub(super) fn begin(&mut self, fd: Fd) {
         self.named(fd).outstanding += 1;
     }
@@ -96,37 +98,37 @@ impl Sockets {
         let socket = self.named(fd);
         socket.outstanding -= 1;
         if socket.outstanding == 0 && !socket.open {
-            self.free.push_back(fd.0 & PLACE_MASK);
+            self.free.push_back(fd.0 & SLOT_MASK);
         }
     }
 
-    /// The name is void from now on. Returns the descriptor, which the caller closes.
+    /// Invalidates `fd`. Returns the descriptor, which the caller must close.
     pub(super) fn forget(&mut self, fd: Fd) -> RawFd {
         let socket = self.named(fd);
         assert!(socket.open);
         socket.open = false;
         let (descriptor, over) = (socket.descriptor, socket.outstanding == 0);
         if over {
-            self.free.push_back(fd.0 & PLACE_MASK);
+            self.free.push_back(fd.0 & SLOT_MASK);
         }
         descriptor
     }
 
-    /// Names of all open sockets.
+    /// The `Fd` of every open socket.
     pub(super) fn open(&self) -> Vec<Fd> {
-        let names = self.places.iter().enumerate().filter(|(_, socket)| socket.open);
-        names.map(|(place, socket)| Fd(place as u32 | socket.generation << PLACE_BITS)).collect()
+        let names = self.slots.iter().enumerate().filter(|(_, socket)| socket.open);
+        names.map(|(slot, socket)| Fd(slot as u32 | socket.generation << SLOT_BITS)).collect()
     }
 
-    /// The socket of an operation that is not over, open or not: its place cannot have been used again.
+    /// The socket of an unfinished operation, whether open or closed. Its slot cannot have been reused.
     fn named(&mut self, fd: Fd) -> &mut Socket {
-        let socket = &mut self.places[place(fd)];
-        assert_eq!(socket.generation, fd.0 >> PLACE_BITS);
+        let socket = &mut self.slots[slot(fd)];
+        assert_eq!(socket.generation, fd.0 >> SLOT_BITS);
         socket
     }
 }
 
-/// An accept that is taking a break because descriptors or memory ran out.
+/// An accept that is paused because descriptors or memory ran out.
 pub(super) struct PausedAccept {
     pub(super) listener: Fd,
     pub(super) token: Token,
@@ -147,16 +149,16 @@ mod tests {
     }
 
     #[test]
-    fn a_place_is_used_again_only_when_nothing_is_outstanding() {
+    fn a_slot_is_reused_only_when_no_operation_is_outstanding() {
         let mut sockets = Sockets::default();
         let first = sockets.insert(socket()).unwrap();
         sockets.begin(first);
         close(sockets.forget(first));
         let second = sockets.insert(socket()).unwrap();
-        assert_ne!(place(first), place(second));
+        assert_ne!(slot(first), slot(second));
         sockets.end(first);
         let third = sockets.insert(socket()).unwrap();
-        assert_eq!(place(first), place(third));
+        assert_eq!(slot(first), slot(third));
         assert_ne!(first, third);
         assert!(sockets.get(first).is_none());
         assert_eq!(sockets.open().len(), 2);

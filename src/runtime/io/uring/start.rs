@@ -163,26 +163,27 @@ impl Uring {
                     Kernel::Epoll(poller) => poller.finish(socket.descriptor, IN, -libc::ECANCELED),
                 }
             }
-            Receive::Hungry(index) => {
-                self.buffers.forget_hungry(index);
+            Receive::Starved(index) => {
+                self.buffers.forget_starved(index);
                 let completion = self.end_receive(index, Outcome::Closed { stopped: true });
                 self.ready.push_back(completion);
             }
         }
     }
 
-    /// Arms receives that waited for a buffer, as many as there are buffers, and says whether others still wait although there are some.
-    /// Those that have taken something come last: one whose bytes never end takes all buffers that there are.
+    /// Arms waiting receives, up to the number of free buffers. Returns whether some still wait although
+    /// buffers are free. Receives that have already used a buffer go last, because a socket with an endless
+    /// stream would take all the buffers.
     pub(super) fn feed(&mut self) -> bool {
         for _ in 0..self.buffers.left() {
-            let [empty, fed] = &mut self.buffers.hungry;
+            let [empty, fed] = &mut self.buffers.starved;
             let Some(index) = empty.pop_front().or_else(|| fed.pop_front()) else { return false };
             let Pending::Receive { fd, .. } = self.operations.get(index).pending else {
                 unreachable!("only receives are hungry");
             };
             self.arm_receive(fd, index);
         }
-        self.buffers.left() != 0 && self.buffers.hungry.iter().any(|queue| !queue.is_empty())
+        self.buffers.left() != 0 && self.buffers.starved.iter().any(|queue| !queue.is_empty())
     }
 
     fn start_send(&mut self, fd: Fd, parts: Vec<Bytes>, token: Token) {
@@ -207,7 +208,7 @@ impl Uring {
         self.refuse(token, error, None);
     }
 
-    /// Hands what is left of a send to the kernel.
+    /// Submits the unsent remainder of a send.
     pub(super) fn continue_send(&mut self, descriptor: RawFd, index: u32) {
         if let Kernel::Epoll(poller) = &mut self.kernel {
             return poller.start(descriptor, OUT, index);
@@ -223,14 +224,17 @@ impl Uring {
         self.push(entry);
     }
 
-    /// Ends a socket's operations and closes it, in this order and after whatever was queued for it before: a descriptor's number is
-    /// used again by the kernel only after all requests that name it have found their file. Closing the last name shuts both
-    /// directions down. A shutdown request must not stand between the two: the kernel hands it to a worker, which looks the number up
-    /// after the close, and may find the next connection under it.
+    /// Cancels a socket's operations and then closes it. Both follow any requests already queued for the
+    /// socket, so the kernel reuses the descriptor number only after those requests have resolved it to their
+    /// file.
+    ///
+    /// Closing the last descriptor shuts down both directions. Do not add a shutdown request before the
+    /// close: the kernel hands it to a worker, which resolves the number after the close and may find the
+    /// next connection under it.
     pub(super) fn close(&mut self, fd: Fd) {
         let receive = self.sockets.get(fd).map(|socket| socket.receive);
-        if let Some(Receive::Hungry(index)) = receive {
-            self.buffers.forget_hungry(index);
+        if let Some(Receive::Starved(index)) = receive {
+            self.buffers.forget_starved(index);
             let completion = self.end_receive(index, closed_here());
             self.ready.push_back(completion);
         }
@@ -284,7 +288,7 @@ impl Uring {
         self.continue_transfer(index);
     }
 
-    /// Hands what is left of a file operation to the kernel.
+    /// Submits the remainder of a file read or write.
     pub(super) fn continue_transfer(&mut self, index: u32) {
         if let Kernel::Epoll(poller) = &mut self.kernel {
             let (file, call) = match &mut self.operations.get(index).pending {
@@ -307,7 +311,7 @@ impl Uring {
     }
 }
 
-/// How operations of a socket end that was closed by us.
+/// The outcome of an operation whose socket this process has closed.
 pub(super) fn closed_here() -> Outcome {
     Outcome::Failed { error: io::ErrorKind::ConnectionAborted.into(), buffer: None }
 }

@@ -1,4 +1,4 @@
-//! The driver against the real kernel. Tests wait for conditions, never for time.
+//! Tests the driver against the real kernel. They wait for conditions, never for a fixed time.
 
 use super::*;
 use crate::io::driver::Outcome;
@@ -15,7 +15,7 @@ fn token(value: u64) -> Token {
     Token { agent: 1, value }
 }
 
-/// Small figures, so that limits are met.
+/// Options with small limits, so that tests reach them.
 fn small() -> UringOptions {
     UringOptions {
         submissions: 8,
@@ -26,7 +26,7 @@ fn small() -> UringOptions {
     }
 }
 
-/// A driver, and what has come that no test has asked for yet.
+/// A driver, and the completions that the test has not asked for yet.
 struct Bench {
     driver: Uring,
     seen: Vec<Completion>,
@@ -51,7 +51,7 @@ impl std::ops::DerefMut for Bench {
     }
 }
 
-/// Turns the driver until a completion of this name is there.
+/// Runs the driver until a completion with the token `wanted` arrives.
 fn next(bench: &mut Bench, wanted: Token) -> Completion {
     loop {
         if let Some(index) = bench.seen.iter().position(|completion| completion.token == wanted) {
@@ -90,7 +90,7 @@ fn say(outcome: &Outcome) -> String {
     }
 }
 
-/// A server of one thread that sends back whatever comes, until `connections` have closed.
+/// A single-threaded echo server that runs until `connections` connections have closed.
 fn echo(mut driver: Bench, listener: Fd, connections: usize) -> Counters {
     driver.submit(Op::Accept { listener }, LISTEN);
     let (mut open, mut closed) = (HashMap::new(), 0);
@@ -136,7 +136,8 @@ fn pattern(len: usize, seed: usize) -> Vec<u8> {
     (0..len).map(|i| (i.wrapping_mul(31).wrapping_add(seed) >> 3) as u8).collect()
 }
 
-/// A client of the standard library that sends `sent` while it reads it back, closes its side, and expects the end of the stream.
+/// A blocking client that sends `sent` while it reads the echo, then closes its side and expects the end of
+/// the stream.
 fn chat(mut writer: impl Write + Send, mut reader: impl Read, shut: impl FnOnce() + Send, sent: &[u8]) {
     std::thread::scope(|scope| {
         scope.spawn(move || writer.write_all(sent).unwrap());
@@ -149,7 +150,7 @@ fn chat(mut writer: impl Write + Send, mut reader: impl Read, shut: impl FnOnce(
 }
 
 #[test]
-fn bytes_come_back_over_tcp() {
+fn echo_works_over_tcp() {
     let (driver, listener, address) = listening(small());
     let client = std::thread::spawn(move || {
         let stream = TcpStream::connect(address).unwrap();
@@ -161,7 +162,7 @@ fn bytes_come_back_over_tcp() {
 }
 
 #[test]
-fn bytes_come_back_over_a_path() {
+fn echo_works_over_a_unix_socket() {
     let scratch = Scratch::new("echo");
     let path = scratch.path().join("sock");
     let mut driver = Bench::new(small());
@@ -213,7 +214,7 @@ fn a_socket_whose_bytes_never_end_starves_no_other() {
     flood.join().unwrap();
 }
 
-/// A listening driver, one accepted connection, and its other side.
+/// Returns a listening driver, one accepted connection, and that connection's client side.
 fn connected(options: UringOptions) -> (Bench, Fd, TcpStream) {
     let (mut driver, listener, address) = listening(options);
     driver.submit(Op::Accept { listener }, LISTEN);
@@ -223,7 +224,7 @@ fn connected(options: UringOptions) -> (Bench, Fd, TcpStream) {
     (driver, fd, client)
 }
 
-/// Receives until `count` bytes have come under `name`.
+/// Receives until `count` bytes have arrived for the token `name`.
 fn take(driver: &mut Bench, name: Token, count: usize) -> Vec<u8> {
     let mut bytes = Vec::new();
     while bytes.len() < count {
@@ -239,7 +240,7 @@ fn take(driver: &mut Bench, name: Token, count: usize) -> Vec<u8> {
 }
 
 #[test]
-fn a_receive_without_a_buffer_goes_on_when_one_comes_back() {
+fn a_receive_without_a_buffer_resumes_when_one_is_recycled() {
     let (mut driver, fd, mut client) = connected(small());
     driver.submit(Op::Receive { fd }, token(1));
     let sent = pattern(64 * 1024, 7);
@@ -338,7 +339,7 @@ fn a_stopped_receive_leaves_bytes_to_the_next_one() {
 }
 
 #[test]
-fn a_hungry_receive_can_be_stopped_and_closed() {
+fn a_receive_that_waits_for_a_buffer_can_be_stopped_and_closed() {
     for stop in [true, false] {
         let (mut driver, fd, mut client) = connected(small());
         driver.submit(Op::Receive { fd }, token(1));
@@ -362,7 +363,7 @@ fn a_hungry_receive_can_be_stopped_and_closed() {
 }
 
 #[test]
-fn closing_ends_what_is_outstanding_and_voids_the_name() {
+fn closing_ends_outstanding_operations_and_invalidates_the_fd() {
     let (mut driver, fd, client) = connected(small());
     driver.submit(Op::Receive { fd }, token(1));
     let parts = vec![Bytes::from(pattern(24 << 20, 2))];
@@ -388,7 +389,7 @@ fn closing_ends_what_is_outstanding_and_voids_the_name() {
 }
 
 #[test]
-fn what_came_for_a_closed_socket_reaches_nobody() {
+fn bytes_for_a_closed_socket_never_reach_the_next_one() {
     let (mut driver, listener, address) = listening(small());
     driver.submit(Op::Accept { listener }, LISTEN);
     let mut names = Vec::new();
@@ -403,7 +404,7 @@ fn what_came_for_a_closed_socket_reaches_nobody() {
         let mut seen = Vec::new();
         driver.reap(&mut seen);
         driver.submit(Op::Close { fd }, token(0));
-        // Either the stop or the close ended it; whatever was received counts for this round's name.
+        // Either the stop or the close ended the receive. Any received bytes carry this round's token.
         while !seen.iter().any(|completion| completion.last) {
             seen.push(next(&mut driver, token(round)));
         }
@@ -470,7 +471,7 @@ fn durable_writes_are_read_back() {
         let options = OpenOptions { create: true, write: true, direct };
         let file = driver.open(&scratch.path().join(name), options).unwrap();
         assert!(direct || !driver.is_direct(file));
-        // From a registered buffer, from a part of the huge page, and from the heap.
+        // The buffers come from the registered pool, from a slice of the huge page, and from the heap.
         write_and_read_back(&mut driver, file, 2);
         assert_eq!(driver.file_len(file).unwrap(), 4 * 4096);
         write_and_read_back(&mut driver, file, 40);
@@ -482,7 +483,7 @@ fn durable_writes_are_read_back() {
 }
 
 #[test]
-fn space_that_is_set_aside_reads_as_zeros() {
+fn allocated_space_reads_as_zeros() {
     let scratch = Scratch::new("space");
     let mut driver = Bench::new(small());
     let options = OpenOptions { create: true, write: true, direct: false };
@@ -490,7 +491,7 @@ fn space_that_is_set_aside_reads_as_zeros() {
     driver.submit(Op::Allocate { file, bytes: 1 << 20 }, token(1));
     match next(&mut driver, token(1)).outcome {
         Outcome::Synced => assert_eq!(driver.file_len(file).unwrap(), 1 << 20),
-        // Not every file system can.
+        // Not every file system can allocate space in advance.
         Outcome::Failed { error, .. } => return assert_eq!(error.raw_os_error(), Some(libc::EOPNOTSUPP)),
         other => panic!("{}", say(&other)),
     }
@@ -501,7 +502,7 @@ fn space_that_is_set_aside_reads_as_zeros() {
 }
 
 #[test]
-fn a_directory_is_synced_beside_the_loop_and_one_that_is_not_there_is_said() {
+fn a_directory_is_synced_asynchronously_and_a_missing_one_fails() {
     let scratch = Scratch::new("directory");
     let mut driver = Bench::new(small());
     let made = scratch.path().join("made").parent().expect("a file lies in a directory").to_path_buf();
@@ -532,7 +533,7 @@ fn a_refused_write_gives_its_buffer_back() {
 }
 
 #[test]
-fn long_buffers_are_parts_of_the_huge_page_while_it_lasts_and_come_back() {
+fn long_buffers_use_the_huge_page_until_it_runs_out_and_are_reused() {
     let mut driver = Bench::new(UringOptions::NODE);
     for (bytes, parts) in [(65_536, 7), (260 << 10, 7), (1028 << 10, 4)].repeat(2) {
         let buffers: Vec<Buffer> = (0..10).map(|_| driver.buffer(bytes)).collect();
@@ -543,7 +544,7 @@ fn long_buffers_are_parts_of_the_huge_page_while_it_lasts_and_come_back() {
 }
 
 #[test]
-fn the_registered_pool_is_small_and_comes_back() {
+fn the_registered_pool_is_small_and_its_buffers_are_reused() {
     let mut driver = Bench::new(UringOptions::NODE);
     let registered = driver.capabilities().registered_bytes;
     assert!(registered < 384 * 1024);
@@ -583,7 +584,7 @@ fn the_doorbell_wakes_a_parked_driver_and_is_remembered_by_one_about_to_park() {
             }
         });
         let (mut got, mut out) = (0, Vec::new());
-        // A single lost ring would leave this parked for ever.
+        // A single lost wake-up would leave the driver parked forever.
         while got < count {
             driver.reap(&mut out);
             assert!(out.is_empty());
@@ -617,14 +618,14 @@ fn park_ends_at_its_deadline_and_not_before() {
         assert!(until <= driver.now());
         let polls = spin && crate::io::backend::is_epoll();
         assert!(polls || driver.counters().enters < 10, "{:?}", driver.counters());
-        // What has come already does not make it wait.
+        // A deadline that has already passed does not make it wait.
         driver.park(Some(start));
         assert!(start.0 / 1_000_000 < driver.clock().0);
     }
 }
 
 #[test]
-fn an_idle_reap_enters_the_kernel_not_at_all() {
+fn an_idle_reap_does_not_enter_the_kernel() {
     if crate::io::backend::is_epoll() {
         return eprintln!("left out: this tests the submission queue of io_uring");
     }
@@ -639,7 +640,7 @@ fn an_idle_reap_enters_the_kernel_not_at_all() {
 }
 
 #[test]
-fn a_write_waits_for_one_turn_and_leaves_with_the_messages_of_the_next() {
+fn a_write_is_held_for_one_turn_and_submitted_with_the_next_turns_messages() {
     if crate::io::backend::is_epoll() {
         return eprintln!("left out: this tests the submission queue of io_uring");
     }
@@ -663,7 +664,7 @@ fn a_write_waits_for_one_turn_and_leaves_with_the_messages_of_the_next() {
     driver.seen.append(&mut out);
     assert_eq!(say(&next(&mut driver, token(1)).outcome), "written 4096");
     client.read_exact(&mut [0; 4]).unwrap();
-    // Alone it goes with the second reap, or with a sleep.
+    // Without other requests, the write is submitted by the second reap, or when the driver parks.
     write(&mut driver, 3);
     let before = driver.counters().submissions;
     driver.reap(&mut out);
@@ -710,7 +711,7 @@ fn a_refused_connect_cancels_no_held_write() {
     let options = OpenOptions { create: true, write: true, direct: true };
     let file = driver.open(&scratch.path().join("file"), options).unwrap();
     let address = scratch.path().join("nobody").to_str().unwrap().to_string();
-    // With one of these counts the connect is the request that lets the held write go.
+    // With one of these counts, the connect is the request that releases the held write.
     for before in 0..=WRITES_BEHIND_MAX {
         driver.enter(0, None);
         let mut buffer = driver.buffer(4096);
@@ -744,7 +745,7 @@ fn accelerated(wanted: Acceleration) -> Bench {
 }
 
 #[test]
-fn bytes_come_back_with_each_optional_feature() {
+fn echo_works_with_each_optional_feature() {
     let off = Acceleration::default();
     let all = Acceleration { busy_poll_us: 20, sqpoll: true, zero_copy_bytes_min: 1 };
     let zero_copy = Acceleration { zero_copy_bytes_min: 1, ..off };
@@ -818,7 +819,7 @@ fn refuse_buffer_rings() {
 
 #[test]
 fn a_kernel_that_refuses_buffer_rings_gets_provided_buffers() {
-    // The filter stays with its thread.
+    // The seccomp filter applies only to this thread.
     let refused = std::thread::spawn(|| {
         refuse_buffer_rings();
         for multishot in [true, false] {
@@ -830,10 +831,10 @@ fn a_kernel_that_refuses_buffer_rings_gets_provided_buffers() {
             echo_for_many(driver);
         }
         a_socket_whose_bytes_never_end_starves_no_other();
-        a_receive_without_a_buffer_goes_on_when_one_comes_back();
+        a_receive_without_a_buffer_resumes_when_one_is_recycled();
         a_stopped_receive_leaves_bytes_to_the_next_one();
-        a_hungry_receive_can_be_stopped_and_closed();
-        what_came_for_a_closed_socket_reaches_nobody();
+        a_receive_that_waits_for_a_buffer_can_be_stopped_and_closed();
+        bytes_for_a_closed_socket_never_reach_the_next_one();
         a_driver_with_everything_outstanding_can_be_dropped();
     });
     refused.join().unwrap();

@@ -1,4 +1,4 @@
-//! Threads that make the blocking calls on files for a driver without a ring.
+//! Worker threads that make the blocking file system calls for the epoll backend.
 
 use super::Raw;
 use super::doorbell::Bell;
@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::os::fd::RawFd;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 
-/// More than a log has writes in flight.
+/// The maximum number of threads, which is more than a log has writes in flight.
 const THREADS_MAX: usize = 8;
 
 pub(super) enum Call {
@@ -79,7 +79,7 @@ impl Workers {
         }
         let (queues, wake, bell) = &*self.shared;
         if self.threads == 0 {
-            // At the limit of processes, blocking is better than a failed write to the log.
+            // No thread could be started. Blocking the caller is better than failing a write to the log.
             lock(queues).results.push(Raw::last(operation, call.make(file)));
             return bell.ring();
         }

@@ -13,7 +13,7 @@ fn archive_file() -> PathBuf {
 }
 
 impl World {
-    /// A second world that starts from what this one's disk holds after a crash.
+    /// A copy of this world with the disk contents that `crash` leaves.
     fn crashed(&self, crash: impl FnOnce(&mut Disk)) -> World {
         let mut copy = World::new();
         copy.disk = Rc::new(RefCell::new(self.disk.borrow().copy()));
@@ -109,9 +109,9 @@ fn an_old_copy_of_the_archive_and_the_archive_of_another_shard_are_refused() {
     assert!(matches!(world.recover(), Err(LogError::Damaged { offset: 0, .. })));
 }
 
-/// A batch that was written and never committed verifies, and the next incarnation writes over it.
+/// A batch that was written but never committed has valid checksums, and the next incarnation overwrites it.
 #[test]
-fn an_abandoned_batch_does_not_pass_for_a_lost_write() {
+fn an_abandoned_batch_does_not_hide_a_lost_write() {
     let mut world = World::new();
     world.entry(IDLE, 1, 10);
     while world.log.index().usage().in_archive == 0 {
@@ -176,7 +176,8 @@ fn push_random(world: &mut World, prng: &mut Prng) {
     }
 }
 
-/// Fetches from a random group while the log runs. Whatever is answered was written at that place.
+/// Fetches from a random group while the log runs, and checks that each returned record was written for its
+/// slot.
 fn fetch_random(world: &mut World, prng: &mut Prng) {
     let Some(record) = world.history.get(prng.below(world.taken as u64 + 1) as usize) else { return };
     let (group, from) = (record.group, record.place.0);

@@ -1,9 +1,9 @@
-//! Loss of power and killed processes, at every point.
+//! Tests power failures and killed processes at every point of a write.
 
 use super::*;
 use crate::io::driver::ALIGN;
 
-/// A world whose last batch, at the returned place of the active segment's file, is in flight.
+/// A world whose last batch is in flight, and that batch's offset in the active segment's file.
 fn with_a_batch_in_flight(bytes: usize) -> (World, u64) {
     let mut world = World::new();
     world.push(G1, RecordKind::Vote, 0, vec![]);
@@ -16,7 +16,7 @@ fn with_a_batch_in_flight(bytes: usize) -> (World, u64) {
 }
 
 #[test]
-fn what_was_written_comes_back_with_bodies_of_one_byte_and_of_a_mebibyte() {
+fn bodies_of_one_byte_and_of_a_mebibyte_are_recovered() {
     let large = Options { segment_bytes: 4 << 20, batch_bytes: 64 << 10, body_max: 1 << 20, ..options(1) };
     let mut world = World::with(large);
     for (place, bytes) in [0, 1, 1 << 20, 5, 65_536, 0].into_iter().enumerate() {
@@ -49,7 +49,7 @@ fn a_log_torn_at_any_byte_of_its_last_record_recovers_what_was_before_it() {
         assert_eq!(fold(&recovered), fold(&world.history[..recovered.len()]));
         lengths.push(recovered.len());
     }
-    // Header, head, meta, body: any byte missing, and the record is gone.
+    // If any byte of the batch header, record header, metadata or body is missing, the record is lost.
     assert!(
         lengths[..used].iter().all(|l| *l == 4) && lengths[used..].iter().all(|l| *l == 5),
         "{lengths:?}"
@@ -65,7 +65,7 @@ fn any_combination_of_sectors_of_the_last_batch_recovers_a_prefix() {
             world.lose_power(|s| if pattern >> s.index & 1 == 1 { Survival::New } else { missing });
             world.restart();
             whole += usize::from(world.history.len() == 5);
-            // What was cut stays cut, and the log goes on where it was cut.
+            // The truncated records stay truncated, and the log continues from that point.
             world.entries(world.history.len() as u64, 6, 100);
             world.restart();
             assert_eq!(world.history.len(), 6);
@@ -88,7 +88,7 @@ fn of_four_batches_in_flight_any_subset_may_survive() {
         world.lose_power(|s| if survivors >> s.write & 1 == 1 { Survival::New } else { Survival::Old });
         world.restart();
         assert_eq!(world.history.len(), 2 + survivors.trailing_ones() as usize);
-        // Batches behind the cut would chain to the one that was cut, were they let.
+        // The batches after the truncation must not chain to the batch that replaces the truncated one.
         for _ in 0..3 {
             world.entries(world.history.len() as u64 + 1, world.history.len() as u64 + 2, 100);
             let length = world.history.len();
@@ -99,7 +99,7 @@ fn of_four_batches_in_flight_any_subset_may_survive() {
 }
 
 #[test]
-fn what_a_killed_process_left_to_read_is_durable_once_recovered() {
+fn recovery_makes_the_unsynced_batches_of_a_killed_process_durable() {
     let (mut world, _) = with_a_batch_in_flight(100);
     world.disk.borrow_mut().kill(&mut |_| true);
     world.restart();
@@ -116,7 +116,7 @@ fn a_crash_at_any_write_of_recovery_changes_nothing() {
         for kept in [Survival::Old, Survival::New, Survival::Garbage] {
             let (mut world, _) = with_a_batch_in_flight(5000);
             world.lose_power(|s| if s.index < 9 { Survival::New } else { Survival::Old });
-            // The first recovery fails at its n-th write, which is then torn.
+            // The first recovery crashes during its n-th write, which is torn.
             let mut counted = 0;
             crash_during_recovery(&mut world, writes, &mut |s| {
                 counted = counted.max(s.write + 1);

@@ -4,7 +4,7 @@ use super::*;
 use crate::io::driver::ALIGN;
 use quorate_core::base::Prng;
 
-/// Thirty batches over several segments; the last one sealed or not.
+/// Thirty batches over several segments, followed by a durability marker if `is_marked`.
 fn written(is_marked: bool) -> World {
     let mut world = World::new();
     world.push(G1, RecordKind::Vote, 0, vec![]);
@@ -14,7 +14,7 @@ fn written(is_marked: bool) -> World {
     }
     world
 }
-/// Where each batch that holds records lies: file, offset, used bytes.
+/// The file, offset and used bytes of each batch.
 fn batches(world: &World) -> Vec<(u16, usize, usize)> {
     let keys = super::super::record::Keys::derive(&identity(), 0);
     let mut found = Vec::new();
@@ -31,12 +31,13 @@ fn batches(world: &World) -> Vec<(u16, usize, usize)> {
 }
 
 #[test]
-fn a_flipped_bit_before_the_tail_refuses_the_start_and_names_the_place() {
+fn a_flipped_bit_before_the_tail_fails_recovery_with_its_location() {
     let mut prng = Prng::from_seed(1);
     for round in 0..300 {
         let mut world = written(true);
         let batches = batches(&world);
-        // The last one is the seal: nothing calls it durable, and nothing is lost with it.
+        // Skip the last batch. It is the durability marker, which no header records as durable and which
+        // holds no records.
         let (number, at, used) = batches[prng.below(batches.len() as u64 - 1) as usize];
         let byte = if round % 3 == 0 { prng.below(112) } else { prng.below(used as u64) } as usize;
         world.disk.borrow_mut().tamper(&file(number), &mut |c| c[at + byte] ^= 1 << (round % 8));
@@ -51,7 +52,7 @@ fn a_flipped_bit_before_the_tail_refuses_the_start_and_names_the_place() {
 }
 
 #[test]
-fn a_flipped_bit_in_the_unsealed_tail_cuts_it() {
+fn a_flipped_bit_in_a_tail_without_a_durability_marker_truncates_it() {
     for byte in (0..128 + 112 + 8 + 4500).step_by(41) {
         let mut world = written(false);
         let (number, at, _) = *batches(&world).last().unwrap();
@@ -62,7 +63,7 @@ fn a_flipped_bit_in_the_unsealed_tail_cuts_it() {
 }
 
 #[test]
-fn a_seal_makes_the_last_batch_certain_and_is_written_once() {
+fn a_durability_marker_confirms_the_last_batch_and_is_written_once() {
     let mut world = written(true);
     let markers = world.log.figures.markers;
     assert!(world.log.is_quiet() && world.log.marker_at().is_none());

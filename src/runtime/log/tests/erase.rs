@@ -1,4 +1,4 @@
-//! Erasure.
+//! Tests that erasure removes old entries from every file, and loses nothing else.
 
 use super::*;
 use crate::log::Erasure;
@@ -14,7 +14,7 @@ impl World {
         files.any(|bytes| bytes.windows(SECRET.len()).any(|window| window == SECRET))
     }
 
-    /// Returns whether the erasure ended within so many turns.
+    /// Returns whether the erasure finished within `turns` turns.
     fn erase(&mut self, erasure: &Erasure, turns: usize) -> bool {
         (0..turns).any(|_| {
             self.driver.advance(Duration::from_millis(2));
@@ -26,7 +26,8 @@ impl World {
     }
 }
 
-/// With two groups, the second is idle and moves to the archive. Each keeps an entry above its floor.
+/// With two groups, the second is idle and moves to the archive. Each keeps an entry above its compaction
+/// point.
 fn world(groups: &[GroupId]) -> (World, Erasure) {
     let (mut world, erasure) = (World::new(), Erasure::default());
     groups[1..].iter().for_each(|group| world.push(*group, RecordKind::Entry, 1, SECRET.into()));
@@ -49,7 +50,7 @@ fn world(groups: &[GroupId]) -> (World, Erasure) {
 }
 
 #[test]
-fn no_file_keeps_an_entry_once_the_floors_have_passed_it() {
+fn erasure_removes_compacted_entries_from_every_file() {
     for groups in [&[G1][..], &[G1, G2]] {
         let (mut world, erasure) = world(groups);
         let files = world.log.file_count;

@@ -36,7 +36,7 @@ impl World {
     pub(super) fn is_at_rest(&self) -> bool {
         self.taken == self.history.len() && self.log.is_quiet() && !self.log.is_rewriting()
     }
-    /// A turn in which the log may also write a seal.
+    /// A turn in which the log may also write a durability marker.
     pub(super) fn step(&mut self) {
         self.driver.advance(Duration::from_millis(2));
         self.turn();
@@ -76,7 +76,7 @@ impl World {
             }
         }
     }
-    /// Loses power at rest, which must lose nothing.
+    /// Cuts the power once the log is idle, and checks that nothing is lost.
     pub(super) fn restart_whole(&mut self) {
         self.rest();
         let length = self.history.len();
@@ -85,7 +85,7 @@ impl World {
         assert_eq!(self.history.len(), length);
         self.assert_holds_history();
     }
-    /// Gives each of three groups a vote, a floor and four entries of 3,000 bytes.
+    /// Gives each of three groups a vote, a compaction record and four entries of 3,000 bytes.
     pub(super) fn push_quiet_groups(&mut self) {
         self.push(CATALOG_RECORDS, RecordKind::Vote, 0, vec![1; 300]);
         for group in [IDLE, STALLED, DROPPED] {
@@ -203,7 +203,8 @@ fn a_dropped_group_holds_no_segment_and_leaves_the_preamble() {
     assert!(world.recover().unwrap().iter().all(|r| r.group == G1) && !world.has_archive_file());
 }
 
-/// The record that voids them dies later, and its segment goes. They must not come back.
+/// The record that voids the archived ones later becomes dead itself, and its segment is retired. They must
+/// not come back.
 #[test]
 fn archived_records_stay_void_after_a_truncation_a_reset_and_a_drop() {
     for restarts in [false, true] {
@@ -272,7 +273,7 @@ fn replay_meets_a_catalog_before_the_records_that_followed_it() {
 }
 
 #[test]
-fn the_votes_and_floors_of_the_most_groups_outlive_the_smallest_segments() {
+fn votes_and_compaction_points_survive_with_the_most_groups_and_smallest_segments() {
     let (segment_bytes, batch_bytes, body_max) = (4 << 20, 64 << 10, 1 << 20);
     let mut world = World::with(Options { segment_bytes, batch_bytes, body_max, ..options(1) });
     world.push(CATALOG_RECORDS, RecordKind::Vote, 0, vec![1; CATALOG_BYTES_MAX]);
@@ -402,9 +403,10 @@ fn a_rewrite_is_committed_only_when_the_records_that_it_relies_on_are_durable() 
     assert!(1 < world.log.segments[0].sequence && 0 < world.log.archive_bytes());
 }
 
-/// Until then recovery reads the old file, so the next compaction must not overwrite it.
+/// Until a durable batch records the new epoch, recovery reads the old file, so the next compaction must not
+/// overwrite it.
 #[test]
-fn the_archive_is_compacted_again_only_when_its_epoch_is_stated() {
+fn the_archive_is_compacted_again_only_when_its_epoch_is_durably_recorded() {
     let mut world = World::archived();
     [IDLE, STALLED].into_iter().for_each(|group| world.push(group, RecordKind::Drop, 0, vec![]));
     (1..=6).for_each(|place| world.entry(G2, place, 12_000));

@@ -9,7 +9,7 @@ use quorate_core::base::ring::{Consumer, Producer, ring};
 use quorate_core::base::{JobId, SharedCounter};
 use quorate_core::wire::hop::{LogFetch, LogFetched};
 
-/// Writes the disk's files below a directory of the real file system, for as long as it lives.
+/// A copy of the in-memory disk's files in a real directory, which is removed on drop.
 struct Exported(PathBuf);
 impl Exported {
     fn of(world: &World, name: &str) -> Exported {
@@ -27,7 +27,7 @@ impl Drop for Exported {
 }
 
 #[test]
-fn inspection_tells_what_recovery_finds_and_fails_where_it_fails() {
+fn inspection_reports_the_same_contents_and_errors_as_recovery() {
     let mut world = World::new();
     world.push(G1, RecordKind::Vote, 0, vec![]);
     world.entries(1, 30, 4500);
@@ -92,7 +92,7 @@ fn inspection_reports_the_archive_and_its_damage() {
     assert!(matches!(inspect(), LogError::MissingArchive { .. }));
 }
 
-/// What an agent's rings and numbers are to the others.
+/// The other agents' ends of the log agent's rings and counters.
 struct Ends {
     records: Producer<Stored>,
     fetches: Producer<LogFetch>,
@@ -126,7 +126,7 @@ fn turn(driver: &mut MemoryDriver, agent: &mut LogAgent) -> usize {
 }
 
 #[test]
-fn the_agent_publishes_the_ticket_answers_errands_and_rests() {
+fn the_agent_publishes_the_ticket_answers_fetches_and_goes_idle() {
     let World { mut driver, log, .. } = World::new();
     let (mut agent, Ends { mut records, mut fetches, mut fetched, durable, status }) = agent(log);
     agent.start(2, &mut driver).unwrap();
@@ -214,14 +214,14 @@ fn the_agent_rewrites_by_its_own_deadlines_and_reports_the_archive() {
 }
 
 #[test]
-fn what_need_not_be_durable_is_written_together_after_a_while() {
+fn a_log_that_is_not_durable_writes_records_together_after_a_delay() {
     let World { mut driver, log, .. } = World::with(Options { durable: false, ..options(1) });
     let (mut agent, mut ends) = agent(log);
     agent.start(2, &mut driver).unwrap();
     while 0 < turn(&mut driver, &mut agent) || driver.outstanding() != 0 {}
     let (batches, mut world) = (agent.log().number, World::new());
     (1..=3).for_each(|place| world.entry(G1, place, 900));
-    // One errand is for what has come and is not written; it waits too.
+    // One fetch asks for an entry that has arrived but is not written yet, so it waits too.
     let fetch = LogFetch { job: JobId(1), group: G1, from: Slot(2), count: 1, bytes: 9000 };
     ends.fetches.push(fetch).unwrap();
     for record in &world.history {
@@ -267,15 +267,15 @@ fn a_flush_delay_holds_the_durable_ticket_back_until_it_is_over_or_lifted() {
 }
 
 #[test]
-fn only_on_a_fast_saturated_disk_does_a_burst_wait_for_the_write_in_flight() {
-    // The usual write's length and duration, and whether the burst waits. The fastest write took 100 us.
+fn records_wait_for_the_write_in_flight_only_on_a_fast_saturated_disk() {
+    // The usual write's length and duration, and whether new records wait. The fastest write took 100 us.
     for (bytes, micros, waits) in
         [(150_000, 1000, true), (4096, 1000, false), (150_000, 200, false), (150_000, 9000, false)]
     {
         let World { mut driver, mut log, .. } = World::new();
         log.figures.sync.reset();
         log.figures.sync.record(100_000).unwrap();
-        (log.mean_write_bytes, log.lately) = (bytes, std::time::Duration::from_micros(micros));
+        (log.mean_write_bytes, log.recent_latency) = (bytes, std::time::Duration::from_micros(micros));
         let (mut agent, mut ends) = agent(log);
         agent.start(2, &mut driver).unwrap();
         let mut world = World::new();
@@ -291,7 +291,7 @@ fn only_on_a_fast_saturated_disk_does_a_burst_wait_for_the_write_in_flight() {
 }
 
 #[test]
-fn the_agent_says_why_the_node_must_end() {
+fn the_agent_reports_a_fatal_error() {
     let World { mut driver, disk, log, .. } = World::new();
     let (mut agent, Ends { mut records, durable, .. }) = agent(log);
     agent.start(2, &mut driver).unwrap();

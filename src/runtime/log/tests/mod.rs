@@ -42,15 +42,16 @@ fn options(generation: u64) -> Options {
     }
 }
 
-/// What records amount to: the model that the index and recovery are held against.
+/// The state that a group's records produce. This is the model against which the index and recovery are
+/// checked.
 #[derive(Clone, Default, PartialEq, Debug)]
 struct State {
     vote: Option<Stored>,
     compaction: Option<Stored>,
     entries: BTreeMap<u64, Stored>,
-    /// The newest of each place.
+    /// The newest value of each slot.
     values: BTreeMap<u64, Stored>,
-    /// In the order of the log.
+    /// In log order.
     notes: Vec<Stored>,
 }
 
@@ -88,17 +89,17 @@ fn fold<'a>(records: impl IntoIterator<Item = &'a Stored>) -> States {
     states
 }
 
-/// A node's disk, its log in one life after another, and what was written.
+/// A node's disk, its log across restarts, and a history of what was written.
 struct World {
     disk: Rc<RefCell<Disk>>,
     driver: MemoryDriver,
     options: Options,
     log: Log,
-    /// Everything that a perfect disk would hold.
+    /// Every record that a perfect disk would hold.
     history: Vec<Stored>,
-    /// How much of it the log has taken.
+    /// How many records of `history` the log has taken.
     taken: usize,
-    /// History before this life's first record, and the ticket of that record less one is zero.
+    /// The length of `history` when this incarnation began. Its tickets count from 1 after that.
     before: usize,
 }
 
@@ -128,14 +129,14 @@ impl World {
     fn entry(&mut self, group: GroupId, place: u64, bytes: usize) {
         self.push(group, RecordKind::Entry, place, vec![place as u8; bytes]);
     }
-    /// Entries of group 1 at places `from..to`, each a batch of its own.
+    /// Writes entries of group 1 for the slots `from..to`, each in its own batch.
     fn entries(&mut self, from: u64, to: u64, bytes: usize) {
         for place in from..to {
             self.entry(G1, place, bytes);
             self.settle();
         }
     }
-    /// Lets the log take what fits into its window.
+    /// Appends as many records as fit into the log's window.
     fn append(&mut self) {
         let (history, taken) = (&self.history, &mut self.taken);
         self.log.append(&mut self.driver, &mut || {
@@ -163,7 +164,7 @@ impl World {
             self.turn();
         }
     }
-    /// Turns until everything is durable and a spare is there.
+    /// Runs turns until everything is durable and a spare segment is ready.
     fn settle(&mut self) {
         while self.log.durable().0 < (self.history.len() - self.before) as u64
             || self.log.prepare_at().is_some()
@@ -181,8 +182,8 @@ impl World {
     fn durable(&self) -> usize {
         self.before + self.log.durable().0 as usize
     }
-    /// Starts the node anew on what the disk holds. What was recovered must be what some prefix of the history amounts to that is at
-    /// least as long as what was durable.
+    /// Restarts the node from the disk's contents. The recovered state must equal that of some prefix of the
+    /// history that includes every durable record.
     fn restart(&mut self) {
         let durable = self.durable();
         let recovered = self.recover().unwrap();
@@ -212,8 +213,8 @@ impl World {
     }
 }
 
-/// A core that replays what recovery emits never sees a hole: an entry cuts what is at its place, or follows the last one, or comes first
-/// behind a floor.
+/// Checks that a protocol core that replays the recovered records sees no gap. Each entry must replace an
+/// existing one, follow the last one, or be the first after a compaction point.
 fn assert_dense(recovered: &[Stored]) {
     let mut last: BTreeMap<GroupId, Option<u64>> = BTreeMap::new();
     for r in recovered {
@@ -233,7 +234,7 @@ fn assert_dense(recovered: &[Stored]) {
 /// Replay sees catalogs in order, and before each record one that is at least as new as the last one appended before it.
 fn assert_catalog_leads(history: &[Stored], recovered: &[Stored]) {
     let is_catalog = |r: &Stored| r.group == CATALOG_RECORDS && r.kind == RecordKind::Vote;
-    // `World::push` numbers the records in their meta.
+    // `World::push` numbers the records in their metadata.
     let number = |r: &Stored| u64::from_le_bytes(r.meta.bytes().try_into().unwrap()) as usize;
     let catalogs: Vec<usize> = history.iter().filter(|r| is_catalog(r)).map(number).collect();
     let mut seen = None;

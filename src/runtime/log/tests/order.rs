@@ -5,7 +5,8 @@ use crate::io::driver::ALIGN;
 use quorate_core::base::Prng;
 
 impl World {
-    /// Fills the active segment until less than `bytes` are left in it, with entries of group 1 from `place`; the next place.
+    /// Appends entries of group 1 from the slot `place` until fewer than `bytes` are free in the active
+    /// segment. Returns the next slot.
     fn fill(&mut self, mut place: u64, bytes: usize) -> u64 {
         while bytes < self.log.active().space() {
             self.entries(place, place + 1, 3000);
@@ -17,16 +18,17 @@ impl World {
         self.entry(G1, place, bytes);
         self.append();
     }
-    /// Loses power; of the writes in flight those in `survivors` survive.
+    /// Cuts the power. Of the writes in flight, only those in `survivors` reach the disk.
     fn lose_power_but(&mut self, survivors: &[usize]) {
         self.lose_power(|s| if survivors.contains(&s.write) { Survival::New } else { Survival::Old });
     }
 }
 
-/// Without the generation in the header, the opening batch would equal the lost seal byte for byte, and what chained to the seal
-/// would come back to life one start later.
+/// Without the incarnation number in its header, the first batch after a restart would equal the lost
+/// durability marker byte for byte. The batches that followed the marker would then become valid again at the
+/// next start.
 #[test]
-fn what_followed_a_lost_seal_stays_dead() {
+fn batches_after_a_lost_durability_marker_stay_truncated() {
     let mut world = World::new();
     world.entries(1, 3, 100);
     world.hold();
@@ -39,15 +41,16 @@ fn what_followed_a_lost_seal_stays_dead() {
     }
 }
 
-/// Without chain and last checksum, records of two lives would mix.
+/// Without the checksum chain and the header's `last` checksum, the records of two incarnations could mix.
 #[test]
-fn a_batch_torn_over_a_remnant_of_its_own_number_and_place_is_never_a_mixture() {
+fn a_torn_batch_never_mixes_with_an_old_one_of_the_same_number_and_position() {
     let mut prng = Prng::from_seed(3);
     let mut whole = 0;
     for round in 0..150 {
         let mut world = World::new();
         world.entries(1, 3, 100);
-        // Each head lies in a sector of its own, and the bodies are the same: only the heads tell the lives apart.
+        // Each record header lies in its own sector, and the bodies are equal, so only the headers
+        // distinguish the incarnations.
         let several = |world: &mut World| {
             for place in 3..19 {
                 world.push(G1, RecordKind::Entry, place, vec![1; 512 - 112 - 8]);
@@ -61,7 +64,7 @@ fn a_batch_torn_over_a_remnant_of_its_own_number_and_place_is_never_a_mixture() 
         world.restart();
         assert_eq!(world.history.len(), 2);
         world.hold();
-        // The opening batch took the lost seal's number and place.
+        // The first batch after the restart took the lost marker's number and position.
         several(&mut world);
         let torn = round % 5;
         world.lose_power(|_| if prng.chance(torn, 4) { Survival::New } else { Survival::Old });
@@ -72,8 +75,8 @@ fn a_batch_torn_over_a_remnant_of_its_own_number_and_place_is_never_a_mixture() 
     assert!((30..150).contains(&whole));
 }
 
-/// A torn batch keeps a header that verifies. The next life opens with a preamble that is too long for its place, and so its number goes to the
-/// next segment, where later batches call it durable.
+/// A torn batch keeps a valid header. The next incarnation begins with a preamble that is too long for that
+/// position, so the batch number is reused in the next segment, where later batches record it as durable.
 #[test]
 fn a_torn_batch_whose_number_goes_to_the_next_segment_is_no_damage() {
     for survivors in 1..8 {
@@ -91,7 +94,7 @@ fn a_torn_batch_whose_number_goes_to_the_next_segment_is_no_damage() {
     }
 }
 
-/// A segment goes only after the next one's preamble is durable, or its votes would go with it.
+/// A segment is retired only after the next one's preamble is durable, or its votes would be lost with it.
 #[test]
 fn a_preamble_in_flight_holds_the_old_segment() {
     let mut world = World::new();
@@ -100,7 +103,8 @@ fn a_preamble_in_flight_holds_the_old_segment() {
     world.push(G1, RecordKind::Floor, place - 1, vec![]);
     world.hold();
     world.append();
-    // Does not fit: the segment changes, and its first batch is in flight with the preamble.
+    // The entry does not fit, so the log changes segments. The new one's first batch, with the preamble, is
+    // in flight.
     world.append_one(place, 9000);
     world.driver.finish(0);
     world.reap();
@@ -111,10 +115,10 @@ fn a_preamble_in_flight_holds_the_old_segment() {
     assert_eq!(world.log.index().group(G1).unwrap().vote.as_ref().unwrap().body.bytes()[..], [1]);
 }
 
-/// A preamble that was cut in its middle is written whole again, or the votes of the groups behind the cut would be lost with the
-/// segment before.
+/// A partly written preamble is written again in full. Otherwise the votes of the groups in its missing part
+/// would be lost with the previous segment.
 #[test]
-fn a_preamble_torn_in_its_middle_is_written_whole_by_the_next_life() {
+fn a_partly_written_preamble_is_written_in_full_after_a_restart() {
     for survivors in 0..4usize {
         // A preamble repeats all groups while they take at most an eighth of a segment.
         let mut world = World::with(Options { segment_bytes: 320 << 10, ..options(1) });
@@ -123,7 +127,7 @@ fn a_preamble_torn_in_its_middle_is_written_whole_by_the_next_life() {
         }
         let place = world.fill(1, 8 << 10);
         world.hold();
-        // A batch of the preamble takes sixteen kibibytes of its more than thirty-two.
+        // The preamble has more than 32 KiB, and each of its batches holds 16 KiB.
         world.append_one(place, 9000);
         assert_eq!((world.log.segment_count(), world.disk.borrow().in_flight()), (2, 3));
         world.lose_power(|s| if s.write < survivors { Survival::New } else { Survival::Old });
@@ -139,7 +143,8 @@ fn a_preamble_torn_in_its_middle_is_written_whole_by_the_next_life() {
     }
 }
 
-/// Makes a log whose first segment is dead and retired, in a world that holds completions, with `flights` to come.
+/// Builds a log that has just begun its second segment, so that a compaction can retire the first. Returns it
+/// with the next slot.
 fn with_a_retired_segment(options: Options) -> (World, u64) {
     let mut world = World::with(options);
     let place = world.fill(1, 8 << 10);
@@ -148,18 +153,19 @@ fn with_a_retired_segment(options: Options) -> (World, u64) {
     (world, place + 3)
 }
 
-/// A file is overwritten only after a durable batch has said that it is not needed, or recovery would ask for it.
+/// A file is overwritten only after a durable batch has recorded that it is not needed. Otherwise recovery
+/// would require it.
 #[test]
-fn a_file_is_used_again_only_after_a_durable_batch_said_so() {
+fn a_file_is_reused_only_after_a_durable_batch_records_its_retirement() {
     let (mut world, place) = with_a_retired_segment(options(1));
     world.push(G1, RecordKind::Floor, place - 3, vec![]);
     world.settle();
     assert_eq!((world.log.segment_count(), world.log.figures.recycled), (1, 0));
-    // The spare is begun, without a batch whose statement could become durable.
+    // The log switches to the spare, but no batch can become durable and record the retirement.
     world.hold();
     (place..place + 4).for_each(|p| world.append_one(p, 9000));
     assert_eq!(world.log.segment_count(), 2);
-    // Whatever the preparation writes completes; the batches do not.
+    // The writes that prepare a segment complete, but the batches do not.
     for _ in 0..50 {
         world.log.prepare(&mut world.driver);
         world.driver.advance(Duration::from_millis(2));
@@ -173,9 +179,10 @@ fn a_file_is_used_again_only_after_a_durable_batch_said_so() {
     assert_eq!(world.history.len() as u64, place);
 }
 
-/// A floor counts only once it is durable, or a header could say that a segment is not needed although the floor was lost.
+/// A compaction counts only once it is durable. Otherwise a header could declare a segment unneeded although
+/// the compaction record was lost.
 #[test]
-fn a_floor_in_flight_frees_nothing() {
+fn a_compaction_that_is_not_durable_frees_nothing() {
     let (mut world, place) = with_a_retired_segment(options(1));
     world.hold();
     world.append_one(place, 10);
@@ -189,9 +196,10 @@ fn a_floor_in_flight_frees_nothing() {
     assert_eq!(world.history.len() as u64, place);
 }
 
-/// What a cut left in the next segment is cleared, or that segment would pass for the newest, and its old statements for the newest.
+/// Recovery clears the batches that a truncation leaves in the next segment. Otherwise that segment would
+/// pass for the newest, and its outdated headers would hide newer ones.
 #[test]
-fn a_remnant_in_the_next_segment_does_not_hide_newer_statements() {
+fn a_leftover_batch_in_the_next_segment_does_not_hide_newer_headers() {
     let (mut world, place) = with_a_retired_segment(Options { spares: 2, ..options(1) });
     let place = world.fill(place, 20 << 10);
     world.hold();
@@ -207,7 +215,7 @@ fn a_remnant_in_the_next_segment_does_not_hide_newer_statements() {
     world.write_marker();
     world.settle();
     assert_eq!((world.log.segments[0].sequence, world.log.segment_count()), (2, 1));
-    // The freed file has become a spare behind the remnant.
+    // The freed file has become a spare after the segment with the leftover batch.
     world.log.options.spares = 3;
     world.settle();
     assert_eq!(world.log.figures.recycled, 1);

@@ -3,12 +3,14 @@
 
 use super::*;
 
-/// Sectors of a block that a record of the script reaches into; what lies behind is zeros, before and after.
+/// The number of sectors of a block that a record of the script touches. The rest of the block is zeros
+/// before and after the write.
 const USED: usize = 2;
-/// Writes under way when the power goes.
+/// The number of writes in flight when the power fails.
 const UNDER_WAY: usize = 2;
 
-/// Each a write of its own: what a replica stores, an entry that replaces another, a floor and a reset among it.
+/// Records that a replica might store, one per write. They include an entry that replaces another, a
+/// compaction and a reset.
 const SCRIPT: [(RecordKind, u64); 12] = [
     (RecordKind::Vote, 0),
     (RecordKind::Entry, 1),
@@ -24,7 +26,7 @@ const SCRIPT: [(RecordKind, u64); 12] = [
     (RecordKind::Entry, 11),
 ];
 
-/// A world after `done` writes of the script, the next ones under way.
+/// A world after `done` writes of the script, with the next ones in flight.
 fn at(done: usize) -> World {
     let mut world = World::new();
     let push = |world: &mut World, (kind, place): (RecordKind, u64)| {
@@ -43,7 +45,7 @@ fn at(done: usize) -> World {
 }
 
 #[test]
-fn every_crash_point_of_a_short_life_recovers_a_prefix_that_holds_what_was_durable() {
+fn every_crash_point_of_a_short_run_recovers_a_prefix_with_all_durable_records() {
     let (mut points, mut lengths) = (0, std::collections::BTreeSet::new());
     for done in 0..=SCRIPT.len() {
         let under_way = at(done).disk.borrow().in_flight();
@@ -56,7 +58,7 @@ fn every_crash_point_of_a_short_life_recovers_a_prefix_that_holds_what_was_durab
             });
             world.restart();
             lengths.insert((done, world.history.len()));
-            // The log goes on from there, and what was cut stays cut.
+            // The log continues from there, and truncated records stay truncated.
             world.push(G1, RecordKind::Vote, 0, vec![pattern as u8]);
             world.settle();
             let length = world.history.len();
@@ -66,6 +68,6 @@ fn every_crash_point_of_a_short_life_recovers_a_prefix_that_holds_what_was_durab
         }
     }
     assert_eq!(points, 11 * 16 + 4 + 1);
-    // At each point everything, one write or none of what was under way is there.
+    // At each crash point both writes in flight survive, or one, or none.
     assert_eq!(lengths.len(), 11 * 3 + 2 + 1);
 }

@@ -38,7 +38,7 @@ fn acts() -> impl Strategy<Value = Vec<Act>> {
 }
 
 impl World {
-    /// The last place of a group in the model, or its floor.
+    /// The group's compaction point and last slot in the model.
     fn last(&self, group: GroupId) -> (u64, u64) {
         let states = fold(&self.history);
         let state = states.get(&group).cloned().unwrap_or_default();
@@ -105,7 +105,7 @@ impl World {
         self.log.fetch(LogFetch { job: JobId(0), group, from, count: 5, bytes: 9000 });
         self.turns(20);
         while let Some(fetched) = self.log.take_fetched() {
-            // Whatever is answered was once written at that place, and the answer has no holes.
+            // Each returned record was once written for its slot, and the answer has no gaps.
             for pair in fetched.records.windows(2) {
                 assert_eq!(pair[0].place.next(), pair[1].place);
             }
@@ -117,7 +117,7 @@ impl World {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 256, max_shrink_iters: 2000, failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
-    fn every_life_begins_with_a_prefix_of_what_was_written(acts in acts(), seed in any::<u64>()) {
+    fn every_restart_recovers_a_prefix_of_the_written_records(acts in acts(), seed in any::<u64>()) {
         let mut world = World::new();
         world.driver.set_order(Order::Shuffled(Prng::from_seed(seed)));
         for act in &acts {

@@ -11,7 +11,8 @@ impl Drop for Data {
     }
 }
 
-/// One life: superblock, recovery, `count` more entries, then an end without any ceremony.
+/// One run of a node: opens the superblock, recovers, appends `count` entries, and stops without a clean
+/// shutdown.
 fn live(data: &Data, count: u64) -> (u64, Vec<Stored>) {
     let mut driver = Uring::new(UringOptions::NODE).unwrap();
     let mut block = Superblock::open(&mut driver, &data.0, identity(), [1; 32]).unwrap();
@@ -42,7 +43,7 @@ fn live(data: &Data, count: u64) -> (u64, Vec<Stored>) {
 }
 
 #[test]
-fn a_node_lives_three_times_on_a_real_disk() {
+fn a_node_runs_three_times_on_a_real_disk() {
     let data = Data(std::env::temp_dir().join(format!("quorate-log-real-{}", std::process::id())));
     superblock::create(&data.0, identity(), 1).unwrap();
     for (run, count) in [(1, 260), (2, 120), (3, 1)] {
@@ -84,7 +85,7 @@ fn the_archive_is_written_compacted_and_recovered_on_a_real_disk() {
         }
     }
     assert!(0 < log.figures.compactions && 0 < log.index().usage().in_archive);
-    // Zeros may still be on their way to the next segment.
+    // A write of zeros to the next segment may still be in flight.
     while log.preparing.is_some() {
         log.prepare(&mut driver);
         driver.park(log.prepare_at());

@@ -1,4 +1,4 @@
-//! The running log: the watermark, segments that come and go, old entries, a full disk, errors.
+//! Tests the running log: the durable ticket, segment reuse, reads of old entries, a full disk, and errors.
 
 use super::*;
 use quorate_core::base::{JobId, Prng};
@@ -24,7 +24,8 @@ fn completions_in_any_order_raise_the_ticket_without_a_gap() {
         world.append();
     }
     let mut seen = Vec::new();
-    // Of what is left: the third, the first, the third (fourth of all), the second.
+    // Each index counts among the writes still in flight, so this completes the third, first, fourth and
+    // second batch.
     for index in [2, 0, 1, 0] {
         world.driver.finish(index);
         world.reap();
@@ -34,7 +35,7 @@ fn completions_in_any_order_raise_the_ticket_without_a_gap() {
 }
 
 #[test]
-fn what_comes_while_the_window_is_full_shares_the_next_batch() {
+fn records_that_arrive_while_the_window_is_full_share_the_next_batch() {
     let mut world = World::new();
     world.settle();
     world.hold();
@@ -53,7 +54,8 @@ fn what_comes_while_the_window_is_full_shares_the_next_batch() {
     assert_eq!(world.log.durable().0, 24);
 }
 
-/// A PBFT node whose last view began with long view-changes stood still in its next start: nothing of that length fitted the first batch.
+/// A PBFT view record with long view-changes can exceed the usual batch size. Startup must not stall on such
+/// a record in the preamble.
 #[test]
 fn a_view_longer_than_a_batch_outlives_segments_and_restarts() {
     let mut world = World::with(Options { batch_bytes: 8 << 10, ..options(1) });
@@ -70,7 +72,7 @@ fn a_view_longer_than_a_batch_outlives_segments_and_restarts() {
 }
 
 #[test]
-fn segments_below_the_floor_are_used_again_and_votes_outlive_them() {
+fn compacted_segments_are_reused_and_votes_outlive_them() {
     let mut world = World::new();
     world.push(G1, RecordKind::Vote, 0, vec![1]);
     world.push(G2, RecordKind::Vote, 0, vec![2]);
@@ -96,7 +98,7 @@ fn segments_below_the_floor_are_used_again_and_votes_outlive_them() {
 }
 
 #[test]
-fn a_segment_that_someone_still_needs_stays() {
+fn a_segment_that_a_group_still_needs_is_kept() {
     let mut world = World::new();
     world.entry(G2, 1, 10);
     for round in 0..5u64 {
@@ -113,7 +115,7 @@ fn a_segment_that_someone_still_needs_stays() {
 }
 
 #[test]
-fn a_reset_voids_what_lies_above_it_and_a_cut_what_it_replaces() {
+fn a_reset_and_a_truncation_void_the_entries_that_they_replace() {
     let mut world = World::new();
     world.entries(1, 9, 100);
     world.push(G1, RecordKind::Entry, 5, b"other".to_vec());
@@ -159,7 +161,7 @@ fn old_entries_are_read_back_within_the_bounds_that_were_asked_for() {
 }
 
 #[test]
-fn an_entry_that_is_not_durable_is_waited_for_and_one_that_was_cut_is_not_answered() {
+fn a_fetch_waits_for_durability_and_never_returns_a_truncated_entry() {
     let mut world = World::new();
     world.entries(1, 5, 100);
     world.hold();
@@ -170,7 +172,7 @@ fn an_entry_that_is_not_durable_is_waited_for_and_one_that_was_cut_is_not_answer
     world.driver.finish(0);
     world.reap();
     assert_eq!(world.log.run_fetches(&mut world.driver), 1);
-    // While the read is under way, the entry is replaced.
+    // The entry is replaced while the read is in flight.
     world.push(G1, RecordKind::Entry, 5, b"newer".to_vec());
     world.append();
     world.driver.finish(0);
@@ -187,7 +189,7 @@ fn an_entry_that_is_not_durable_is_waited_for_and_one_that_was_cut_is_not_answer
 }
 
 #[test]
-fn a_rotten_old_entry_ends_the_node_and_is_not_answered() {
+fn fetching_a_corrupt_entry_stops_the_node_without_an_answer() {
     let mut world = World::new();
     world.entries(1, 5, 100);
     let at = world.log.index().group(G1).unwrap().entry(Slot(2)).unwrap();
@@ -210,7 +212,8 @@ fn a_failed_write_ends_the_log_and_acknowledges_nothing_more() {
     assert_eq!(world.log.durable(), Ticket(2));
     let text = world.log.failed().unwrap().to_string();
     assert!(text.contains("writing wal/0001.wal at offset") && text.contains("error 5"), "{text}");
-    // Never tried again: a second sync might say yes to what the kernel has dropped.
+    // The write is never retried, because a second sync might report success for pages that the kernel has
+    // dropped.
     world.entry(G1, 4, 100);
     world.append();
     assert!(!world.log.write_marker(&mut world.driver) && !world.log.prepare(&mut world.driver));
@@ -225,7 +228,7 @@ fn a_full_disk_is_known_before_anything_is_half_written_and_is_survived() {
         world.disk.borrow().paths().iter().map(|p| world.disk.borrow().content(p).unwrap().len()).sum();
     world.disk.borrow_mut().limit(Some(held as u64 + 10_000));
     let mut place = 1;
-    // The front refuses writes when the room falls below what may be on its way.
+    // The front end refuses writes when the free space falls below what may be in flight.
     while 20_000 < world.log.space() {
         world.entry(G1, place, 3000);
         place += 1;
@@ -233,7 +236,7 @@ fn a_full_disk_is_known_before_anything_is_half_written_and_is_survived() {
     }
     assert!(world.log.is_disk_full() && world.log.failed().is_none());
     assert_eq!(world.log.durable().0, place - 1);
-    // More comes all the same: it waits, and is not acknowledged.
+    // If more records arrive anyway, they wait and are not acknowledged.
     for _ in 0..12 {
         world.entry(G1, place, 3000);
         place += 1;
@@ -262,7 +265,7 @@ fn a_batch_that_finds_no_space_is_not_acknowledged_and_is_written_again() {
         world.driver.advance(world.log.retry_at().unwrap().since(world.driver.now()));
     };
     world.disk.borrow_mut().fail_next_write(28);
-    // The second batch is written, behind the gap.
+    // The second batch is written, after the gap that the first has left.
     (3..=4).for_each(|place| world.append_one(place, 3000));
     pause(&mut world);
     world.disk.borrow_mut().fail_next_write(122);
@@ -275,9 +278,9 @@ fn a_batch_that_finds_no_space_is_not_acknowledged_and_is_written_again() {
     assert_eq!(world.history.len(), 4);
 }
 
-/// As many clients are connected as the process may have files open.
+/// This happens when client connections have used up the process's file descriptors.
 #[test]
-fn where_no_file_can_be_made_the_log_goes_on_in_those_that_it_has() {
+fn the_log_continues_in_its_existing_files_when_it_cannot_create_one() {
     let mut world = World::new();
     world.settle();
     world.disk.borrow_mut().refuse_files(Some(24));
@@ -298,7 +301,7 @@ fn where_no_file_can_be_made_the_log_goes_on_in_those_that_it_has() {
 }
 
 #[test]
-fn without_direct_io_and_space_set_aside_the_log_says_so_and_works() {
+fn the_log_works_without_direct_io_and_preallocation_and_reports_it() {
     let disk = Disk::shared();
     disk.borrow_mut().refuse_direct();
     let mut world = World::on(disk, options(1));
@@ -309,7 +312,8 @@ fn without_direct_io_and_space_set_aside_the_log_says_so_and_works() {
     assert_eq!(world.history.len(), 59);
 }
 
-/// Puts entries into the log, one write after another, until it has begun its second segment; how many zeros went into that before.
+/// Appends entries one write at a time until the log begins its second segment. Returns how many bytes of
+/// that segment were zeroed by then.
 fn zeros_of_the_second_segment(world: &mut World) -> u32 {
     let mut filled = 0;
     for place in 1.. {
@@ -326,12 +330,12 @@ fn zeros_of_the_second_segment(world: &mut World) -> u32 {
 }
 
 #[test]
-fn a_disk_that_is_busy_gets_no_zeros_and_the_next_segment_serves_as_it_is() {
+fn on_a_busy_disk_the_next_segment_is_used_before_it_is_fully_zeroed() {
     let mut world = World::new();
     assert_eq!(zeros_of_the_second_segment(&mut world), world.options.segment_bytes);
     let mut world = World::new();
-    // The average forgets an eighth with each write, and all of these take no time.
-    world.log.lately = Duration::from_secs(3600);
+    // Start high, because the moving average loses an eighth with each write, and these writes take no time.
+    world.log.recent_latency = Duration::from_secs(3600);
     assert!(zeros_of_the_second_segment(&mut world) < world.options.segment_bytes);
     let length = world.history.len();
     world.restart();
@@ -339,9 +343,9 @@ fn a_disk_that_is_busy_gets_no_zeros_and_the_next_segment_serves_as_it_is() {
 }
 
 #[test]
-fn no_record_is_written_beside_zeros_that_are_on_their_way() {
+fn no_record_is_written_to_a_segment_while_zeros_are_in_flight() {
     let mut world = World::new();
-    // The second segment is ready, and its first zeros are under way.
+    // The second segment is ready, and its first write of zeros is in flight.
     while world.log.spares.is_empty() || world.driver.outstanding() == 0 {
         world.log.prepare(&mut world.driver);
         if world.log.spares.is_empty() {
@@ -364,7 +368,7 @@ fn no_record_is_written_beside_zeros_that_are_on_their_way() {
 }
 
 #[test]
-fn at_rest_nothing_is_due() {
+fn an_idle_log_has_no_deadline() {
     let mut world = World::new();
     world.entries(1, 5, 100);
     world.write_marker();

@@ -1,4 +1,5 @@
-//! The steps that a post-quantum handshake adds.
+//! The steps that post-quantum keys add to the Noise handshake between peers: an ML-KEM key exchange
+//! (`share`) and an ML-DSA signature from each side (`proof`).
 //!
 //! ```text
 //! dialer                                   acceptor
@@ -7,14 +8,16 @@
 //! noise 3, proof        ->
 //!                       <-                 proof, ready
 //! ```
-//! The dialer proves itself first, so a stranger cannot make a node compute an ML-DSA signature. A greeting counts only after the
-//! sender's proof, because it can stop this node.
+//! The dialer sends its proof first, so an unauthenticated client cannot make a node compute an ML-DSA
+//! signature. A peer's greeting (what it remembers of this node's state) is checked only after its proof,
+//! because a greeting that shows lost state can stop this node.
 
 use super::{Established, Handshake, HandshakeError, Identity, Member, State, refused};
 use quorate_core::crypto::{Cosignature, Noise, Side};
 use quorate_core::wire::hello::{CAPABILITY_POST_QUANTUM, Hello, Packet, RefusalCode};
 
-/// Refuses a peer of the other kind. Nothing is negotiated, so nothing can be downgraded.
+/// Refuses the peer unless both sides, or neither, have post-quantum keys. Nothing is negotiated, so nothing
+/// can be downgraded.
 pub(super) fn check_kind(identity: &Identity, hello: &Hello) -> Result<(), HandshakeError> {
     let (ours, theirs) =
         (identity.secret.is_post_quantum(), hello.capabilities & CAPABILITY_POST_QUANTUM != 0);

@@ -1,18 +1,20 @@
-//! A second address for a peer that may have moved. The membership can record a move only over working links.
+//! Tracks an alternative address for each peer that may have moved. It is needed because the membership can
+//! record a new address only while the links work.
 //!
-//! Attempts alternate between the listed address and the other one. The handshake authenticates the peer, so a wrong one only costs time.
+//! Connection attempts alternate between the address in the membership (the listed address) and the
+//! alternative. The handshake authenticates the peer, so a wrong address only costs time.
 
 use super::Rx;
 use quorate_core::base::{Latest, NodeId, SortedMap};
 use std::collections::BTreeMap;
 
-/// Peer addresses by position.
+/// Peer addresses by node position, which is the node's number in ports, status and metrics.
 pub type Addresses = BTreeMap<NodeId, String>;
 
 #[derive(Default)]
 pub(super) struct Alternatives {
     by_peer: SortedMap<NodeId, Alternative>,
-    /// Where further ones come from, and its last version.
+    /// The addresses that an operator announces at run time, and the last version of them that was read.
     source: Option<(Latest<Addresses>, u64)>,
 }
 
@@ -40,12 +42,13 @@ impl Alternatives {
         if other.was_last { &other.address } else { listed }
     }
 
-    /// Whether the last attempt went to another address than the listed one.
+    /// Whether the last attempt went to the alternative address.
     pub fn was_last(&self, peer: NodeId) -> bool {
         self.by_peer.get(&peer).is_some_and(|other| other.was_last)
     }
 
-    /// The last attempt has succeeded.
+    /// Records that the last attempt succeeded. Prefers the alternative if it worked, and forgets it if the
+    /// listed address did.
     pub fn confirm(&mut self, peer: NodeId, listed: &str) {
         match self.by_peer.get_mut(&peer) {
             Some(other) if other.was_last => other.is_next = true,
@@ -57,7 +60,7 @@ impl Alternatives {
 }
 
 impl Rx {
-    /// Also tries these addresses, where the listed ones fail.
+    /// Adds alternative addresses, which are tried when the listed ones fail.
     #[must_use]
     pub fn also_dialling(mut self, addresses: &Addresses) -> Rx {
         self.alternatives.extend(addresses, false);

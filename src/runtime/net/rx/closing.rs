@@ -7,21 +7,21 @@ use quorate_core::base::{Instant, NodeId};
 use quorate_core::wire::hop::{LinkEvent, LinkId};
 
 impl Rx {
-    /// Ends a connection, whatever its stage.
+    /// Closes a connection in any stage.
     pub(super) fn end(&mut self, id: u64, why: &str, driver: &mut dyn Driver) {
         let Some(connection) = self.connections.remove(&id) else { return };
         let (fd, now) = (connection.fd, driver.now());
         match connection.stage {
             Stage::Linked(linked) => self.end_link(id, fd, *linked, why, driver),
             Stage::Closing { .. } => driver.submit(Op::Close { fd }, self.token(Kind::Send, 0)),
-            Stage::Shaking { dialled, .. } => {
+            Stage::Handshaking { dialled, .. } => {
                 driver.submit(Op::Close { fd }, self.token(Kind::Send, 0));
                 self.counters.refused += 1;
                 if let Some(peer) = dialled {
                     self.peers.get_mut(&peer).expect("only peers are dialled").connection = None;
                     self.dial_later(peer, now);
                 }
-                self.tell_refused(dialled, format!("handshake failed: {why}"));
+                self.report_refusal(dialled, format!("handshake failed: {why}"));
             }
         }
     }
@@ -41,14 +41,14 @@ impl Rx {
             state.peer_counters.level.set(0);
             state.peer_counters.clock_offset.set(0);
         }
-        // A link that never lasts is no reason to hurry.
+        // Reset the backoff only after a link that lasted, so that a flapping peer is redialled slowly.
         if linked.since.after(self.settings.reconnect_max) <= driver.now() {
             state.backoff.reset();
         }
         self.dial_later(peer, driver.now());
         self.counters.ended += 1;
         if linked.is_announced() {
-            // What a peer said before it went still counts.
+            // Frames that arrived before the link closed are still delivered.
             let frames = std::iter::from_fn(|| linked.pop());
             self.announcements.extend(frames.map(|frame| Announcement::Frame { peer, link, frame }));
             self.announcements.push_back(Announcement::Down { peer, link, fd });
@@ -73,8 +73,8 @@ impl Rx {
         self.counters.events_dropped += u64::from(self.rings.events.push(event).is_err());
     }
 
-    /// Tells why there is no link, unless that has been told.
-    pub(super) fn tell_refused(&mut self, peer: Option<NodeId>, why: String) {
+    /// Reports why a link could not be established, unless the reason is the same as last time.
+    pub(super) fn report_refusal(&mut self, peer: Option<NodeId>, why: String) {
         let reported = match peer.and_then(|peer| self.peers.get_mut(&peer)) {
             Some(peer) => &mut peer.refused,
             None => &mut self.last_refusal,

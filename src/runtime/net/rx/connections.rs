@@ -1,4 +1,4 @@
-//! Dials, accepts and reads connections.
+//! Dials, accepts and reads peer connections for the receiver agent (`Rx`).
 
 use super::{Announcement, Kind, Rx, UNAUTHENTICATED_MAX};
 use crate::io::unauthenticated::source_of;
@@ -12,7 +12,7 @@ use std::io;
 impl Rx {
     /// Begins the handshake of an accepted connection. Returns the connection's id.
     pub(super) fn admit(&mut self, fd: Fd, driver: &mut dyn Driver) -> u64 {
-        // The connections of all shards arrive at the one that listens.
+        // The shard that listens receives the connections of all shards, so its limit is higher.
         let shards = self.port.as_ref().filter(|_| self.listener.is_some()).map_or(1, |port| port.shards());
         if UNAUTHENTICATED_MAX * usize::from(shards)
             <= self.connections.values().filter(|c| c.is_unauthenticated()).count()
@@ -27,11 +27,17 @@ impl Rx {
         let entropy = self.fresh_entropy();
         let handshake = Handshake::begin(&self.identity, self.shard(), None, entropy, &mut Vec::new());
         let source = driver.peer_address(fd).ok().and_then(|address| source_of(&address));
-        self.shake(fd, handshake.coming_from(source, self.refused_keys.of(source)), None, Vec::new(), driver)
+        self.begin_handshake(
+            fd,
+            handshake.coming_from(source, self.refused_keys.of(source)),
+            None,
+            Vec::new(),
+            driver,
+        )
     }
 
     pub(super) fn dialled(&mut self, to: NodeId, fd: Fd, driver: &mut dyn Driver) {
-        // It may have ceased to be a member meanwhile.
+        // The peer may have been removed from the membership during the dial.
         let peer = self.peers.get_mut(&to);
         let is_wanted = peer.is_some_and(|peer| {
             peer.dialling = false;
@@ -43,7 +49,7 @@ impl Rx {
         let entropy = self.fresh_entropy();
         let mut hello = Vec::new();
         let handshake = Handshake::begin(&self.identity, self.shard(), Some(to), entropy, &mut hello);
-        let id = self.shake(fd, handshake, Some(to), hello, driver);
+        let id = self.begin_handshake(fd, handshake, Some(to), hello, driver);
         self.peers.get_mut(&to).expect("it is wanted").connection = Some(id);
     }
 
@@ -53,7 +59,7 @@ impl Rx {
         let why = format!("cannot connect to {}: {error}", peer.address);
         self.dial_later(to, now);
         if !self.alternatives.was_last(to) {
-            self.tell_refused(Some(to), why);
+            self.report_refusal(Some(to), why);
         }
     }
 
@@ -63,8 +69,8 @@ impl Rx {
         entropy
     }
 
-    /// Takes a socket in, to shake hands over it.
-    pub(super) fn shake(
+    /// Registers a socket and starts its handshake. Returns the connection's id.
+    pub(super) fn begin_handshake(
         &mut self,
         fd: Fd,
         handshake: Handshake,
@@ -76,7 +82,7 @@ impl Rx {
         let id = self.last_connection;
         assert!(id < 1 << 56);
         let (now, until) = (driver.now(), driver.now().after(self.settings.handshake_max));
-        let stage = Stage::Shaking { handshake: Box::new(handshake), inbox: Vec::new(), until, dialled };
+        let stage = Stage::Handshaking { handshake: Box::new(handshake), inbox: Vec::new(), until, dialled };
         let connection = Connection { outbox: hello, ..Connection::new(fd, stage, now) };
         self.connections.insert(id, connection);
         self.due_by(until);
@@ -89,7 +95,7 @@ impl Rx {
         let Some(connection) = self.connections.get_mut(&id) else { return Ok(()) };
         connection.take(bytes, now)?;
         match &connection.stage {
-            Stage::Shaking { .. } => self.shaking.push_back(id),
+            Stage::Handshaking { .. } => self.handshaking.push_back(id),
             Stage::Linked(_) => {
                 self.counters.bytes += bytes.len() as u64;
                 self.await_turn(id);
@@ -99,14 +105,15 @@ impl Rx {
         Ok(())
     }
 
-    /// The frames of this link are to be handed on.
+    /// Queues a link so that its received frames are passed to the `open` agent.
     pub(super) fn await_turn(&mut self, id: u64) {
         if !self.waiting.contains(&id) {
             self.waiting.push(id);
         }
     }
 
-    /// Stops to receive for a link whose frames wait, and goes on when they have been taken.
+    /// Applies backpressure: stops receiving on a link with too large a backlog of frames, and resumes once
+    /// half of the limit is free.
     pub(super) fn hold_back(&mut self, id: u64, driver: &mut dyn Driver) {
         let token = self.token(Kind::Receive, id);
         let Some(connection) = self.connections.get_mut(&id) else { return };
@@ -120,7 +127,7 @@ impl Rx {
             }
             Receiving::Off if linked.bytes() <= BACKLOG_BYTES_MAX / 2 => {
                 connection.receiving = Receiving::On;
-                connection.listens_again(driver.now());
+                connection.restart_timeouts(driver.now());
                 let heard_by = connection.heard.after(self.settings.silence_max);
                 self.due_by(heard_by);
                 driver.submit(Op::Receive { fd }, token);
@@ -129,7 +136,7 @@ impl Rx {
         }
     }
 
-    /// A receive is over.
+    /// Handles the end of a receive operation: restarts it, leaves it paused, or closes the connection.
     pub(super) fn receive_over(&mut self, id: u64, outcome: &Outcome, driver: &mut dyn Driver) {
         let token = self.token(Kind::Receive, id);
         let Some(connection) = self.connections.get_mut(&id) else { return };
@@ -137,14 +144,15 @@ impl Rx {
             Outcome::Closed { stopped: true } => {
                 connection.receiving = Receiving::Off;
                 if connection.is_unauthenticated() {
-                    self.shaking.push_back(id);
+                    self.handshaking.push_back(id);
                 }
                 self.hold_back(id, driver);
             }
             Outcome::Received { .. } => driver.submit(Op::Receive { fd: connection.fd }, token),
             _ => {
-                // The last thing that the other side said may be why it went.
-                self.shake_one(id, driver);
+                // Process the remaining handshake bytes first: they may say why the peer closed the
+                // connection.
+                self.advance_handshake(id, driver);
                 let why = match outcome {
                     Outcome::Failed { error, .. } => format!("receiving failed: {error}"),
                     _ => "the peer closed the connection".into(),
@@ -154,7 +162,8 @@ impl Rx {
         }
     }
 
-    /// Sends what the handshake wants to say; when all of it has left, does what waited for that.
+    /// Sends the pending handshake bytes. Once all are sent, announces an established link or closes a
+    /// refused connection.
     pub(super) fn flush(&mut self, id: u64, driver: &mut dyn Driver) {
         let token = self.token(Kind::Send, id);
         let Some(connection) = self.connections.get_mut(&id) else { return };

@@ -1,6 +1,7 @@
-//! Advances a few handshakes per turn, until each ends in a link or a refusal.
+//! Advances a few peer handshakes in each turn of the receiver, until each ends in an authenticated link or a
+//! refusal. An incarnation is one run of a peer's process.
 
-use super::{BLOCKED, FAREWELL, Rx, TURN_HANDSHAKES_MAX};
+use super::{BLOCKED, REFUSAL_TIMEOUT, Rx, TURN_HANDSHAKES_MAX};
 use crate::io::Driver;
 use crate::net::connection::{Linked, Stage};
 use crate::net::continuity::Greeting;
@@ -9,27 +10,27 @@ use quorate_core::base::{Instant, NodeId, incarnation};
 use quorate_core::limits::is_client;
 use quorate_core::wire::hello::RefusalCode;
 
-/// Why a link ends when the feature level rises.
+/// The reason given for closing the link of a peer that does not support the cluster's feature level.
 const OUTDATED: &str = "it does not support the cluster's feature level; install a newer release on it";
 
 impl Rx {
-    /// Moves some handshakes on.
-    pub(super) fn shake_hands(&mut self, driver: &mut dyn Driver) -> usize {
+    /// Advances at most `TURN_HANDSHAKES_MAX` handshakes, and returns how many.
+    pub(super) fn advance_handshakes(&mut self, driver: &mut dyn Driver) -> usize {
         let mut done = 0;
         while done < TURN_HANDSHAKES_MAX {
-            let Some(id) = self.shaking.pop_front() else { break };
-            done += usize::from(self.shake_one(id, driver));
+            let Some(id) = self.handshaking.pop_front() else { break };
+            done += usize::from(self.advance_handshake(id, driver));
         }
         done
     }
 
-    /// Looks at what has come for a handshake; whether there was anything.
-    pub(super) fn shake_one(&mut self, id: u64, driver: &mut dyn Driver) -> bool {
-        if !self.keeps(id, driver) {
+    /// Processes the bytes received for one handshake. Returns whether there were any.
+    pub(super) fn advance_handshake(&mut self, id: u64, driver: &mut dyn Driver) -> bool {
+        if !self.should_run_handshake(id, driver) {
             return false;
         }
         let Some(connection) = self.connections.get_mut(&id) else { return false };
-        let Stage::Shaking { handshake, inbox, .. } = &mut connection.stage else { return false };
+        let Stage::Handshaking { handshake, inbox, .. } = &mut connection.stage else { return false };
         if inbox.is_empty() {
             return false;
         }
@@ -103,11 +104,13 @@ impl Rx {
         {
             notice(&self.identity.secret, &mut connection.outbox);
         }
-        let until = now.after(FAREWELL);
-        let shaking = std::mem::replace(&mut connection.stage, Stage::Closing { until });
+        let until = now.after(REFUSAL_TIMEOUT);
+        let handshaking = std::mem::replace(&mut connection.stage, Stage::Closing { until });
         self.due_by(until);
         self.counters.refused += 1;
-        let Stage::Shaking { handshake, dialled, .. } = shaking else { unreachable!("it was shaking hands") };
+        let Stage::Handshaking { handshake, dialled, .. } = handshaking else {
+            unreachable!("it was shaking hands")
+        };
         if let Some(peer) = dialled {
             self.peers.get_mut(&peer).expect("only peers are dialled").connection = None;
             self.dial_later(peer, now);
@@ -126,10 +129,11 @@ impl Rx {
         }
         self.try_other_key(handshake.peer(), error);
         let who = dialled.or(handshake.peer().filter(|peer| self.peers.contains_key(peer)));
-        self.tell_refused(who, error.to_string());
+        self.report_refusal(who, error.to_string());
     }
 
-    /// Stops the node once a peer that must be correct has shown that it has lost durable state.
+    /// Records a peer's evidence that this node has lost durable state. Stops the node once so many peers
+    /// agree that at least one of them must be correct.
     fn contradicted(&mut self, peer: NodeId, evidence: &str) {
         self.contradicted_by.insert(peer);
         let others = self.peers.keys().filter(|id| !is_client(**id)).count();
@@ -140,8 +144,8 @@ impl Rx {
         }
     }
 
-    /// Ends the links of members that do not support the feature level, when it has risen.
-    pub(super) fn heed_level(&mut self, driver: &mut dyn Driver) -> usize {
+    /// After the feature level has changed, closes the links of members that do not support it.
+    pub(super) fn close_outdated_links(&mut self, driver: &mut dyn Driver) -> usize {
         let needed = self.continuity.as_ref().map_or(0, |own| own.level_min());
         if needed == self.level_checked {
             return 0;

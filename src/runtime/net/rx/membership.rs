@@ -21,33 +21,34 @@ use std::collections::BTreeMap;
 
 /// The membership that the receiver tracks, with the shared counters of every possible peer.
 pub struct Following {
-    /// Who is in the group.
+    /// The group's current membership.
     pub membership: SharedMembership,
-    /// For everybody with whom there may ever be a link.
+    /// The shared counters of every possible peer.
     pub peer_counters: BTreeMap<NodeId, PeerCounters>,
-    /// Keys of this node's own that an operator has had made since it started.
+    /// New secret keys of this node, created at an operator's request since the node started.
     pub keys: Receiver<SecretKey>,
-    /// How many changes of the roster have been looked at.
+    /// The last version of `membership` that was processed.
     pub seen: u64,
 }
 
 impl Rx {
-    /// Lets the links follow the group's members.
+    /// Makes the receiver open and close links as the group's membership changes.
     #[must_use]
     pub fn following(mut self, following: Following) -> Rx {
         self.following = Some(following);
         self
     }
 
-    /// Looks whether the members have changed.
+    /// Updates the peers if the membership has changed. Returns 1 if so, and otherwise 0.
     pub(super) fn follow_membership(&mut self, driver: &mut dyn Driver) -> usize {
         let Some(following) = &mut self.following else { return 0 };
         let Some(current) = following.membership.news(&mut following.seen) else { return 0 };
         let me = self.identity.node;
         let own = current.membership.members.iter().find(|member| member.id == me).map(|member| member.key);
-        // A node that is no member has nobody to talk to but native clients, which may have to hear from it who is.
-        let is_heard = current.is_linked(me) || is_client(me);
-        let may_link = |id| (is_heard || is_client(id)) && following.peer_counters.contains_key(&id);
+        // A node that is not a member links only to native clients, which may need to learn the membership
+        // from it.
+        let links_to_members = current.is_linked(me) || is_client(me);
+        let may_link = |id| (links_to_members || is_client(id)) && following.peer_counters.contains_key(&id);
         let others = current.linked().filter(|(id, ..)| may_link(*id));
         let others: SortedMap<_, _> = others.map(|(id, key, address)| (id, (key, address))).collect();
         for id in &current.membership.wide_ids {
@@ -60,16 +61,17 @@ impl Rx {
         if let Some(own) = own {
             self.identity.take_up(own);
         }
-        self.hang_up(&others, &current, driver);
+        self.disconnect_changed_peers(&others, &current, driver);
         for (id, (key, address)) in others {
-            self.let_in(id, key, address);
+            self.add_peer(id, key, address);
         }
         self.due_by(driver.now());
         1
     }
 
-    /// Ends what there is with those who are in the group no more, or have other keys than they had.
-    fn hang_up(
+    /// Closes the connections of peers that have left the group or whose keys have changed, and forgets the
+    /// peers that have left.
+    fn disconnect_changed_peers(
         &mut self,
         others: &SortedMap<NodeId, (PublicKey, String)>,
         current: &CurrentMembership,
@@ -80,23 +82,24 @@ impl Rx {
         let changed = self.identity.peers.iter().filter(|peer| !is_listed(peer));
         let changed: Vec<NodeId> = changed.map(|(id, _)| *id).collect();
         for id in changed {
-            // Only present members count against the bound on Byzantine ones.
+            // Only current members count towards the bound on Byzantine members.
             self.contradicted_by.remove(id);
             self.rejections.forget(id);
-            // The next holder of the position may have a lower incarnation.
+            // A new node with the same position (node number) may start with a lower incarnation (run
+            // number).
             self.incarnations.remove(&id);
             let why = match others.contains_key(&id) {
                 true => format!("node {id} has new keys since epoch {epoch}"),
                 false => format!("node {id} is not a member since epoch {epoch}"),
             };
-            let is_its = |connection: &Connection| match &connection.stage {
+            let is_with_peer = |connection: &Connection| match &connection.stage {
                 Stage::Linked(linked) => linked.peer == id,
-                Stage::Shaking { handshake, dialled, .. } => {
+                Stage::Handshaking { handshake, dialled, .. } => {
                     *dialled == Some(id) || handshake.peer() == Some(id)
                 }
                 Stage::Closing { .. } => false,
             };
-            let its = self.connections.iter().filter(|(_, connection)| is_its(connection));
+            let its = self.connections.iter().filter(|(_, connection)| is_with_peer(connection));
             for connection in its.map(|(number, _)| *number).collect::<Vec<_>>() {
                 self.end(connection, &why, driver);
             }
@@ -107,8 +110,8 @@ impl Rx {
         }
     }
 
-    /// From now on that node is a peer, by that key, at that address.
-    fn let_in(&mut self, id: NodeId, key: PublicKey, address: String) {
+    /// Adds a peer, or updates its key and address.
+    fn add_peer(&mut self, id: NodeId, key: PublicKey, address: String) {
         self.identity.peers.insert(id, key);
         if let Some(peer) = self.peers.get_mut(&id) {
             peer.address = address;
@@ -120,7 +123,7 @@ impl Rx {
         self.peers.insert(id, peer);
     }
 
-    /// Keys that were made meanwhile.
+    /// Adopts the newest secret key created since the last call as this node's second key.
     fn take_keys(&mut self) {
         let Some(following) = &self.following else { return };
         if let Some(newest) = following.keys.try_iter().last() {
@@ -128,7 +131,8 @@ impl Rx {
         }
     }
 
-    /// A peer may have refused a key that is not in force where it is.
+    /// Offers this node's other key next time to a peer that refused its key: the peer's epoch may list the
+    /// other one.
     pub(super) fn try_other_key(&mut self, peer: Option<NodeId>, error: &HandshakeError) {
         let is_key = matches!(error, HandshakeError::RefusedByPeer { code: Some(RefusalCode::Key), .. });
         if let Some(peer) = peer.filter(|_| is_key) {

@@ -1,11 +1,12 @@
-//! [`Rejections`]: when a native client gives up because the nodes will never accept it again.
+//! [`Rejections`]: counts the nodes' handshake refusals, to decide when a native client (`quorate client`) must exit because the nodes will never accept it again.
 
 use crate::net::handshake::HandshakeError;
 use quorate_core::base::{Instant, NodeId, NodeSet};
 use quorate_core::wire::hello::RefusalCode;
 use std::time::Duration;
 
-/// Nodes that have just started, or have not yet applied the client's addition, do not know it either.
+/// How long a quorum must report the client as unknown before it exits. A node that has just started, or has
+/// not yet applied the client's addition, gives the same answer.
 const UNKNOWN_MAX: Duration = Duration::from_secs(10);
 
 /// The nodes whose last answer was a refusal, by its reason.
@@ -13,19 +14,20 @@ const UNKNOWN_MAX: Duration = Duration::from_secs(10);
 pub(super) struct Rejections {
     displaced: NodeSet,
     unknown: NodeSet,
-    /// Since when `unknown` is a quorum.
+    /// The time since which `unknown` has held a quorum.
     unknown_since: Option<Instant>,
 }
 
 impl Rejections {
-    /// The node has accepted this client, or is no longer a member.
+    /// Forgets the refusal of a node that has accepted this client or is no longer a member.
     pub fn forget(&mut self, node: NodeId) {
         self.displaced.remove(node);
         self.unknown.remove(node);
         self.unknown_since = None;
     }
 
-    /// Counts the refusal of one of `nodes` nodes. Returns why client `me` must end, once Byzantine nodes alone cannot have made it up.
+    /// Counts a refusal by `node`, in a cluster of `nodes` nodes. Returns the reason why client `me` must
+    /// exit, once there are more refusals than Byzantine nodes alone could send.
     pub fn count(
         &mut self,
         now: Instant,
@@ -64,7 +66,7 @@ impl Rejections {
 mod tests {
     use super::*;
 
-    /// Whether a client of four nodes ends after this refusal.
+    /// Whether a client of a four-node cluster exits after this refusal.
     fn ends(rejections: &mut Rejections, seconds: u64, node: u8, code: RefusalCode) -> bool {
         let error = HandshakeError::RefusedByPeer { code: Some(code), text: String::new() };
         let now = Instant::ZERO.after(Duration::from_secs(seconds));

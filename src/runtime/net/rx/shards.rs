@@ -11,14 +11,15 @@ use crate::net::continuity::{ShardState, Shards};
 use quorate_core::wire::hello::Packet;
 
 impl Rx {
-    /// Makes it the receiver of one shard among several.
+    /// Makes this the receiver of one of several shards that share the peer port.
     #[must_use]
     pub fn sharing(mut self, port: SharedPort) -> Rx {
         self.port = Some(port);
         self
     }
 
-    /// Shares the evidence of rollbacks with the other shards. Call it after `sharing`, `checking` and `following`.
+    /// Shares with the other shards the state from which handshakes detect that a node's disk was rolled
+    /// back. Call it after `sharing`, `checking` and `following`.
     #[must_use]
     pub fn among(self, shards: Shards) -> Rx {
         let peers = match &self.following {
@@ -48,24 +49,26 @@ impl Rx {
         count
     }
 
-    /// Whether this shard is to run the handshake of a connection now. Otherwise the hello is incomplete, or names another shard.
-    pub(super) fn keeps(&mut self, id: u64, driver: &mut dyn Driver) -> bool {
+    /// Whether this shard should run the connection's handshake now. Returns false if the hello is incomplete
+    /// or names another shard, in which case the socket is passed to that shard.
+    pub(super) fn should_run_handshake(&mut self, id: u64, driver: &mut dyn Driver) -> bool {
         let token = self.token(Kind::Receive, id);
         let (Some(port), Some(connection)) = (&self.port, self.connections.get_mut(&id)) else { return true };
-        let Stage::Shaking { handshake, inbox, .. } = &mut connection.stage else { return true };
+        let Stage::Handshaking { handshake, inbox, .. } = &mut connection.stage else { return true };
         if handshake.peer().is_some() {
             return true;
         }
         let shard = match Packet::decode(inbox) {
             Ok(None) => return false,
             Ok(Some((Packet::Hello(hello), _))) => hello.shard(),
-            // The handshake words the refusal.
+            // The handshake produces the refusal for an invalid packet.
             _ => return true,
         };
         if shard == port.shard() || port.shards() <= shard {
             return true;
         }
-        // The receive must have ended, or this ring could take bytes that the other shard is waiting for.
+        // The receive must end first, or this shard's io_uring could consume bytes that the other shard is
+        // waiting for.
         match connection.receiving {
             Receiving::On => {
                 connection.receiving = Receiving::Stopping;

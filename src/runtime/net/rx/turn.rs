@@ -10,14 +10,15 @@ use quorate_core::base::{Instant, NodeId};
 use quorate_core::limits::{INCOMING_BYTES_MAX, is_client};
 use quorate_core::wire::hop::{Incoming, LinkEvent, LinkId, SealLink, SendLink};
 
-/// Most bytes of native clients that wait for `open`: what members say stands behind them.
-const OF_CLIENTS_MAX: usize = 1 << 20;
+/// The most bytes from native clients that may be queued for the `open` agent. Messages from members wait
+/// behind them in the same queue.
+const CLIENT_BYTES_MAX: usize = 1 << 20;
 
-/// How many bytes wait for `open`.
+/// The number of bytes queued for the `open` agent, which verifies incoming frames.
 #[derive(Default)]
 pub(super) struct Waiting {
     all: Load,
-    of_clients: Load,
+    from_clients: Load,
 }
 
 impl Waiting {
@@ -27,27 +28,27 @@ impl Waiting {
             _ => (NodeId::default(), 0),
         };
         self.all.add(bytes);
-        self.of_clients.add(if is_client(peer) { bytes } else { 0 });
+        self.from_clients.add(if is_client(peer) { bytes } else { 0 });
     }
     fn has_space(&mut self, ring: &mut Producer<Incoming>, peer: NodeId) -> bool {
-        // Both are asked each time, for they forget only then what was taken out.
-        let (all, of_clients) = (self.all.bytes(ring), self.of_clients.bytes(ring));
-        all < INCOMING_BYTES_MAX && (!is_client(peer) || of_clients < OF_CLIENTS_MAX)
+        // Query both every time, because a `Load` drops the consumed entries only when it is queried.
+        let (all, from_clients) = (self.all.bytes(ring), self.from_clients.bytes(ring));
+        all < INCOMING_BYTES_MAX && (!is_client(peer) || from_clients < CLIENT_BYTES_MAX)
     }
 }
 
 impl Rx {
-    /// Ends links that others have found beyond use.
+    /// Closes the links that other agents have marked as unusable.
     pub(super) fn poll_peer_counters(&mut self, driver: &mut dyn Driver) -> usize {
         let (now, mut done) = (driver.now(), 0);
-        while let Some((id, why)) = self.peers.values().find_map(|peer| peer.beyond_use(now)) {
+        while let Some((id, why)) = self.peers.values().find_map(|peer| peer.unusable_link(now)) {
             self.end(id, why, driver);
             done += 1;
         }
         done
     }
 
-    /// Does what is due by the clock, and finds out when the next thing will be.
+    /// Handles the expired deadlines, and computes the next one.
     pub(super) fn tick(&mut self, driver: &mut dyn Driver) -> usize {
         let now = driver.now();
         if now < self.due {
@@ -55,8 +56,9 @@ impl Rx {
         }
         let silence_max = self.settings.silence_max;
         if self.due != Instant::ZERO && silence_max / 4 < now.since(self.due) {
-            // This node was stopped for a while: what its peers said meanwhile is still on its way in.
-            self.connections.values_mut().for_each(|connection| connection.listens_again(now));
+            // This node was paused for a while, so messages that its peers sent meanwhile may still be
+            // unread. Restart the silence timeouts.
+            self.connections.values_mut().for_each(|connection| connection.restart_timeouts(now));
         }
         let late = |c: &Connection| c.deadline(silence_max).is_some_and(|at| at <= now);
         let late: Vec<u64> = self.connections.iter().filter(|(_, c)| late(c)).map(|(id, _)| *id).collect();
@@ -94,7 +96,7 @@ impl Rx {
         done
     }
 
-    /// Tells the other agents what waits to be told, in order, as far as there is room in their rings.
+    /// Passes the pending announcements to the other agents, in order, while their rings have space.
     pub(super) fn announce(&mut self, driver: &mut dyn Driver) -> usize {
         let mut done = 0;
         while !self.announcements.is_empty()
@@ -138,30 +140,30 @@ impl Rx {
         self.tell(LinkEvent::Up { peer, address });
     }
 
-    /// Hands frames on, some of each link.
+    /// Passes a bounded number of frames from each link to the `open` agent.
     pub(super) fn hand_over(&mut self, driver: &mut dyn Driver) -> usize {
         let mut done = 0;
         let mut waiting = std::mem::take(&mut self.waiting);
-        // Whoever comes first may take all the room that there is.
+        // Rotate the order, because the first link may use up all the space.
         if !waiting.is_empty() {
             waiting.rotate_left(1);
         }
         waiting.retain(|id| {
-            let (handed, has_more) = self.hand_over_of(*id);
+            let (handed, has_more) = self.hand_over_link(*id);
             done += handed;
             self.hold_back(*id, driver);
             has_more
         });
         self.waiting = waiting;
         if done == 0 && !self.waiting.is_empty() {
-            // Whoever makes room may not wake this agent.
+            // The `open` agent may not wake this agent when it frees space.
             self.due_by(driver.now().after(FULL_PAUSE));
         }
         done
     }
 
-    /// How many frames of a link were handed on, and whether there are, or may be, more.
-    fn hand_over_of(&mut self, id: u64) -> (usize, bool) {
+    /// Passes on the frames of one link. Returns how many were passed, and whether the link has more.
+    fn hand_over_link(&mut self, id: u64) -> (usize, bool) {
         let Some(Connection { stage: Stage::Linked(linked), .. }) = self.connections.get_mut(&id) else {
             return (0, false);
         };
@@ -178,7 +180,7 @@ impl Rx {
     }
 }
 
-/// To `open`: what waits there is counted.
+/// Pushes a value to the `open` agent and counts its bytes in `load`.
 fn pass(ring: &mut Producer<Incoming>, load: &mut Waiting, incoming: Incoming) {
     load.add(&incoming);
     push(ring, incoming);
@@ -195,10 +197,10 @@ mod tests {
     use quorate_core::limits::NODES_MAX;
 
     #[test]
-    fn native_clients_have_a_part_of_the_way_and_what_has_gone_is_forgotten() {
+    fn native_clients_have_a_byte_limit_that_counts_only_queued_frames() {
         let ((mut tx, mut rx), mut waiting) = (ring(4), Waiting::default());
         let frame = |peer| {
-            let frame = vec![0; OF_CLIENTS_MAX].into();
+            let frame = vec![0; CLIENT_BYTES_MAX].into();
             Incoming::Frame { peer: NodeId(peer), link: LinkId(1), frame }
         };
         let (member, client) = (1, NODES_MAX as u8 + 1);
@@ -209,6 +211,6 @@ mod tests {
         }
         pass(&mut tx, &mut waiting, frame(client));
         assert_eq!([member, client].map(|peer| waiting.has_space(&mut tx, NodeId(peer))), [true, false]);
-        assert_eq!([&waiting.all, &waiting.of_clients].map(Load::remembered), [1, 1]);
+        assert_eq!([&waiting.all, &waiting.from_clients].map(Load::remembered), [1, 1]);
     }
 }

@@ -1,15 +1,18 @@
-//! Keeps connections that have not authenticated from locking members out.
+//! Keeps a flood of unauthenticated connections from locking members out.
 //!
-//! Such connections share a fixed number of places. A newcomer always gets one, at the cost of the source address that holds the most, so
-//! a flood displaces only itself. Within one address, the step of the handshake with the most connections pays.
+//! Unauthenticated connections share a fixed limit. A new one is always admitted, and evicts a connection of
+//! the source address that has the most, so a flood displaces only itself. Within that address, the victim
+//! comes from the handshake step with the most connections.
 //!
-//! An IPv6 /64 is one address, and an unknown address weighs 64 times as much as a peer's. A peer's addresses are the IP address that it is
-//! listed with, and the one that its last link came from. So a flood from other addresses cannot displace a peer's handshake, however slow
-//! that is. A flood from the peer's own address must repeat the peer's step faster than the peer completes it. The same holds for a flood
-//! from 64 or more addresses while the peer's address is unknown.
+//! An IPv6 /64 counts as one address, and a connection from an unknown address weighs 64 times as much as one
+//! from a peer's address. A peer's addresses are the IP address that it is listed with, and the one that its
+//! last link came from. So a flood from other addresses cannot displace a peer's handshake, however slow that
+//! handshake is. A flood from the peer's own address must reach the peer's handshake step faster than the
+//! peer completes that step. The same holds for a flood from 64 or more addresses while the peer's address is
+//! unknown.
 //!
-//! During a key rotation, a dialer can refuse one of the node's two keys before it has authenticated. That refusal changes the key only for
-//! connections from the same address.
+//! During a key rotation, a dialer can refuse one of the node's two keys before it has authenticated. That
+//! refusal changes the key only for connections from the same address.
 
 use super::Rx;
 use crate::io::unauthenticated::{Source, source_of};
@@ -36,10 +39,10 @@ struct PendingHandshake {
     step: u8,
 }
 
-/// During a rotation, the key of this node that each dialer has refused, oldest first.
+/// During a key rotation, the key of this node that each dialer has refused, oldest first.
 ///
-/// A refusal is not authenticated. It therefore counts only for its source address, or a stranger could make this node show a member the
-/// wrong key for ever.
+/// A refusal is not authenticated, so it counts only for its source address. Otherwise anyone could make this
+/// node offer a member the wrong key forever.
 #[derive(Default)]
 pub(super) struct RefusedKeys(VecDeque<(Source, NodeId, PublicKey)>);
 
@@ -61,7 +64,7 @@ impl Rx {
     /// The unauthenticated connection to close for a new one.
     pub(super) fn handshake_to_evict(&self) -> Option<u64> {
         let pending = |(id, connection): (&u64, &Connection)| match &connection.stage {
-            Stage::Shaking { handshake, dialled: None, .. } => {
+            Stage::Handshaking { handshake, dialled: None, .. } => {
                 Some(PendingHandshake { id: *id, source: handshake.source(), step: handshake.step() })
             }
             _ => None,
@@ -81,7 +84,8 @@ impl Rx {
     }
 }
 
-/// The oldest connection in the fullest step of the heaviest source. `known` has the addresses of peers.
+/// Chooses the connection to evict: the source with the highest weight, within it the handshake step with the
+/// most connections, and within that the oldest. `known` holds the addresses of peers.
 fn victim(handshakes: &[PendingHandshake], known: &SortedSet<IpAddr>) -> Option<u64> {
     let (mut by_source, mut by_step) = (SortedMap::<_, usize>::new(), SortedMap::<_, usize>::new());
     for PendingHandshake { source, step, .. } in handshakes {

@@ -101,7 +101,8 @@ impl Model<'_> {
         }
     }
 
-    /// One period of one node. It knows the others' measurements of the period before.
+    /// Runs one node's adaptation for one period. The node knows the others' measurements of the period
+    /// before.
     fn adapt(&mut self, me: usize, own: &mut Controller, sites: &BTreeMap<u8, Site>) -> Site {
         let probe = |peer: usize| {
             let rtt_ms =

@@ -1,7 +1,8 @@
-//! The threads of a shard besides the replica's. Each has a core of its own, and does its jobs in their order of arrival.
+//! Models the threads of a shard besides the replica's. Each has its own core, and does its jobs in their
+//! order of arrival.
 //!
-//! An input passes them before the replica's turn, and an output after it. So they work in parallel with the replica, and the busiest
-//! bounds the throughput.
+//! An input passes these threads before the replica's turn, and an output after it. So they work in parallel
+//! with the replica, and the busiest thread bounds the throughput.
 
 use super::{Event, Model, nanos};
 use crate::capacity::ThreadLoad;
@@ -83,7 +84,8 @@ impl Model<'_> {
         )
     }
 
-    /// The threads of the node that has the busiest. All stores and logs are about equally busy, and then the other threads decide.
+    /// The load of each thread of the node with the busiest thread. All stores and logs are about equally
+    /// busy, so the total over the threads breaks a near tie.
     pub(super) fn thread_loads(&self, elapsed: Duration, commands: f64) -> Vec<ThreadLoad> {
         let shards = 0..self.nodes.len();
         let peak = |shard: usize| self.busy_ns(shard).max().unwrap_or(0);

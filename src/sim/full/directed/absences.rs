@@ -17,7 +17,7 @@ fn world(protocol: ProtocolKind) -> World {
     world_with(4, Definition::new("a", protocol, "a:"))
 }
 
-/// Its last writes reach nobody, so that the operator needs no flag.
+/// The node's last writes reach no other node, so that the operator needs no flag.
 fn write_and_stop(world: &mut World) {
     world.network.split(1 << AWAY);
     for _ in 0..10 {

@@ -1,4 +1,4 @@
-//! Commands on a collection that is much larger than the cache, also where the disk has damaged it.
+//! Tests of commands on a collection that is much larger than the cache, with and without disk damage.
 
 use super::storage::{NODES, Run};
 use crate::full::inspect::Waiter;
@@ -103,7 +103,7 @@ fn ask_at(run: &mut Run, node: usize, command: &str, mode: Option<ReadMode>) -> 
     run.world.calls.last.take()?.ok()?.pop()
 }
 
-/// No plan knows the keys of these scripts.
+/// The keys of these scripts cannot be determined before they run.
 #[test]
 fn an_unforeseen_damaged_value_comes_from_a_peer_without_a_restart() {
     for protocol in [Raft, Pbft] {
@@ -111,7 +111,7 @@ fn an_unforeseen_damaged_value_comes_from_a_peer_without_a_restart() {
         for instance in run.world.nodes.iter().flat_map(|node| &node.instance) {
             instance.directory.storage().set_limits(0, u64::MAX);
         }
-        // The checkpoints make the values durable.
+        // The snapshots make the values durable.
         run.load(150);
         let starts = run.world.nodes[1].starts;
         damage_values(&mut run, 1);

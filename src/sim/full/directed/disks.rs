@@ -23,7 +23,7 @@ fn damage_to_all_logs_at_once_loses_nothing() {
             run.load(20);
             run.world.run_for(500);
             (0..4).for_each(|_| run.world.damage_all());
-            // The scrubber finds it in the other rounds.
+            // In the other rounds, the scrubber finds the damage.
             if round % 2 == 0 {
                 (0..NODES).for_each(|node| run.crash(node));
             }
@@ -93,7 +93,7 @@ fn truncating_at_the_first_damaged_entry_is_noticed() {
 #[test]
 fn full_disks_refuse_only_what_adds_data() {
     for protocol in [Raft, MultiPaxos, Pbft, Honeybadger] {
-        // A log keeps a part of its segments for votes.
+        // A log reserves part of its segments for votes.
         let mut run = Run::with(protocol, 30, |swarm| {
             (swarm.segment, swarm.clients, swarm.think_us) = (4 << 20, 2, 100_000)
         });

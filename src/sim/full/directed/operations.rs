@@ -1,4 +1,5 @@
-//! Short runs of `--operations` with one operation and one fault. Each finds a canary, and panics with what it finds.
+//! Short runs of `--operations` with one operation and one fault. Each detects a canary (a deliberately
+//! planted bug) and panics with the violation.
 
 use crate::full::inspect::{Waiter, id};
 use crate::full::members::member_id;
@@ -31,7 +32,7 @@ pub(super) fn world_with(nodes: usize, class: Definition) -> World {
     world
 }
 
-/// The operator tries to remove nodes that a PBFT class cannot do without.
+/// The operator tries to remove nodes that a PBFT class needs.
 pub fn unfit_removals() {
     let mut world = world(4, ProtocolKind::Pbft);
     world.operators[0].operations = &[Operation::Remove];

@@ -20,7 +20,7 @@ const INCREMENTS: &str = "EVAL return(redis.call('INCR',KEYS[1])+redis.call('INC
 struct Outage {
     world: World,
     class: Class,
-    /// It is a member of `broken`.
+    /// A member of `broken`.
     node: usize,
     lost: [usize; 2],
     broken: GroupId,
@@ -71,7 +71,8 @@ impl Outage {
         hold!(LOCAL, has_run, "{command} is answered with {reply:?}\n{}", world.standing());
     }
 
-    /// The nodes fail this long after a transaction has begun. Its client keeps trying, and others use other keys.
+    /// The nodes fail `after_ms` after a transaction has begun. Its client keeps retrying, while other
+    /// clients use other keys.
     fn run(&mut self, coordination: Coordination, after_ms: u64) {
         let ([dead, locked, _], [_, first, second]) = (self.keys("theirs"), self.keys("ours"));
         let doomed = match coordination {

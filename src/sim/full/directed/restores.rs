@@ -29,7 +29,8 @@ use std::time::Duration;
 const ATOMIC: &str = "restores are all or nothing";
 const CLASS: &str = "restored";
 const NODES: usize = 4;
-/// The backup lacks the first key, and the class has lost the last one since. Each partition takes several pieces.
+/// The backup lacks the first key, and the last one was deleted from the class after the backup. Each
+/// partition takes several chunks.
 const KEYS: usize = 24;
 const VALUE_BYTES: usize = 5000;
 const WAIT: Duration = Duration::from_secs(10);
@@ -41,7 +42,7 @@ struct Fault {
     phase: Phase,
     delay_ms: u64,
     kills_command: bool,
-    /// The nodes from 0 to this one, excluded, crash.
+    /// Nodes `0..crashes` crash.
     crashes: usize,
 }
 
@@ -156,7 +157,7 @@ impl Run {
         self.world.run_for(1000);
     }
 
-    /// What the partitions have, as this node sees them. `None` unless all serve.
+    /// The keys that the partitions hold, read through this node. `None` unless all partitions answer.
     fn read(&mut self, node: usize) -> Option<SortedSet<Keys>> {
         let mut partitions = SortedMap::<GroupId, Vec<usize>>::new();
         for number in 0..KEYS {
@@ -251,7 +252,7 @@ impl Run {
     }
 }
 
-/// Returns what the class has after the fault.
+/// Returns which keys the class holds after the fault.
 fn play(protocol: ProtocolKind, fault: Option<Fault>, seed: u64) -> Keys {
     let mut run = Run::new(protocol, seed);
     run.write(Keys::Restored);
@@ -279,7 +280,7 @@ fn play(protocol: ProtocolKind, fault: Option<Fault>, seed: u64) -> Keys {
     keys
 }
 
-/// The seed draws the protocol and the fault.
+/// Draws the protocol and the fault from the seed.
 pub(in crate::full) fn restore_under_a_fault(seed: u64) {
     let prng = &mut Prng::from_seed(seed);
     let protocols =

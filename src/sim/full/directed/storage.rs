@@ -1,4 +1,5 @@
-//! Long values that are overwritten all the time, so that checkpoints and garbage collection run between crashes, power cuts and full disks.
+//! Tests that keep overwriting long values, so that snapshots and garbage collection run between crashes,
+//! power cuts and full disks.
 
 use crate::full::event::Event;
 use crate::full::inspect::Waiter;
@@ -23,7 +24,7 @@ pub(super) struct Run {
     /// By key, the last acknowledged version and those that may have taken effect since.
     versions: Vec<Vec<u64>>,
     written: u64,
-    /// The cold reads and the moved bytes of the lives that have ended.
+    /// The cold reads and moved bytes of past incarnations.
     counts: [u64; 2],
 }
 
@@ -158,7 +159,7 @@ fn long_values_survive_crashes_power_cuts_and_full_disks() {
 }
 
 #[test]
-fn collecting_the_values_of_a_kept_checkpoint_is_noticed() {
+fn collecting_the_values_of_a_kept_snapshot_is_noticed() {
     let mut run = Run::new(ProtocolName::Raft, 200);
     let found = catch(move || {
         for round in 0..350 {

@@ -1,4 +1,4 @@
-//! Nodes with several threads.
+//! Tests of nodes with several threads.
 
 use crate::full::counters::WRITE;
 use crate::full::{Swarm, World};
@@ -20,11 +20,12 @@ fn several_front_ends_and_authenticators_keep_all_invariants_under_faults() {
 enum Stalled {
     All,
     Leader,
-    /// So the quorum needs the leader's votes.
+    /// With one node down, the quorum needs the leader's votes.
     LeaderWithNodeDown,
 }
 
-/// Returns the terms of all nodes before and after the stores of some have stood still for four seconds, under load.
+/// Stalls the stores of some nodes for four seconds under load. Returns the terms of all nodes before and
+/// after.
 fn stall(protocol: ProtocolName, agents: &'static [&'static str], who: Stalled) -> [Vec<u64>; 2] {
     let options =
         Options { protocol, nodes: Some(4), faults: crate::options::Faults::NONE, ..Options::of(0) };

@@ -1,7 +1,7 @@
 //! A [`Disk`] as the file system under `quorate_runtime::fs`.
 //!
-//! Content is durable after a sync of its file. A loss of power undoes a random number of the newest changes of names that each
-//! directory has not synced. A file without a name stays readable while it is open.
+//! Content is durable after a sync of its file. A power loss undoes a random number of each directory's
+//! newest unsynced entry changes. An unlinked file stays readable while it is open.
 
 use super::{Disk, File, Inode, put};
 use quorate_core::base::{Prng, SortedMap, SortedSet, lock};
@@ -11,14 +11,14 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::{Arc, Mutex, Weak};
 
-/// One atomic change: each name, and the file that it had before.
+/// The undo record of one atomic change: each name, and the file that it referred to before.
 type Undo = Vec<(PathBuf, Option<Inode>)>;
 
 #[derive(Clone, Default)]
 pub(super) struct Directories {
     created: SortedSet<PathBuf>,
     unsynced: SortedMap<PathBuf, Vec<Undo>>,
-    /// Files that have lost their name, and whose memory is not freed yet.
+    /// Unlinked files whose memory is not freed yet.
     unlinked: Vec<Inode>,
 }
 
@@ -79,7 +79,8 @@ impl Disk {
     }
 }
 
-/// A process's view of a disk. The disk is here only while it is mounted, but open files last from one mount to the next.
+/// A process's view of a disk. It holds the disk only while mounted, but open files survive from one mount to
+/// the next.
 #[derive(Clone)]
 pub(in crate::full) struct Files(Arc<Mutex<State>>);
 
@@ -93,7 +94,7 @@ struct State {
     log: Option<Files>,
 }
 
-/// Gives the disk back when dropped.
+/// Unmounts the disk when dropped.
 pub(in crate::full) struct Mounted<'a> {
     files: Files,
     home: &'a mut Disk,
@@ -213,7 +214,7 @@ impl FileSystem for Files {
     }
 }
 
-/// Raises a count until the result is dropped, which needs no access to the disk.
+/// Increments a reference count until the result is dropped. Dropping it needs no access to the disk.
 fn share(count: &mut Weak<()>) -> Arc<()> {
     let share = count.upgrade().unwrap_or_default();
     *count = Arc::downgrade(&share);
@@ -223,7 +224,7 @@ fn share(count: &mut Weak<()>) -> Arc<()> {
 struct Handle {
     files: Files,
     inode: Inode,
-    /// Of the file's counts of handles and locks.
+    /// This handle's references in the file's handle and lock counts.
     shares: Vec<Arc<()>>,
 }
 
@@ -278,7 +279,7 @@ mod tests {
 
     const FILE: &str = "data/snapshots/snapshot-1-1.qs";
 
-    /// What a file that held "old" can hold after `change` and a loss of power.
+    /// The possible contents of a file that held "old", after `change` and a power loss.
     fn outcomes(change: impl Fn(&Path) -> io::Result<()>) -> Vec<String> {
         let (mut disk, path) = (Disk::default(), Path::new(FILE));
         disk.put_whole(path, b"old").unwrap();

@@ -1,15 +1,15 @@
-//! [`History`]: what clients have written to some keys, and the checks of a replica against it. It knows nothing of dots, versions or
-//! tombstones.
+//! [`History`] records what clients have written to some keys, and checks a replica against that. It is
+//! independent of dots, versions and tombstones.
 //!
-//! Each batch first reads a set, and then adds its own number to it. So the set says which operations a replica has, and the reply says
-//! which ones an operation has seen.
+//! Each batch first reads a set and then adds its own number to it. The set therefore shows which operations
+//! a replica has, and the reply shows which ones an operation has seen.
 
 use crate::full::inspect::read;
 use crate::violation::hold;
 use quorate_core::base::{GroupId, NodeId, NodeSet, SortedMap, SortedSet};
 use quorate_store::Store;
 
-/// A replica that shows a write also shows every write that this one has seen.
+/// A replica that shows a write also shows every write that this write has seen.
 const CAUSALITY: &str = "eventual-causality";
 /// A replica's values follow from the writes that it has, whatever their order. So deleted values stay deleted.
 const MERGE: &str = "eventual-merge";
@@ -41,9 +41,9 @@ pub(in crate::full) struct History {
     pub prefix: String,
     /// What each operation has seen; `None` unless it was acknowledged.
     pub(super) seen: Vec<Option<Operations>>,
-    /// Those that may have arrived after their node's removal.
+    /// The operations that may have arrived after their node's removal.
     pub(super) late: Operations,
-    /// The operations that each node had before any other.
+    /// For each node, the operations that it had before any other node.
     origins: SortedMap<NodeId, Operations>,
     effects: SortedMap<Target, Vec<(usize, Effect)>>,
 }

@@ -1,5 +1,6 @@
-//! The clients of eventual groups, and their checks. After each turn, `history` checks a replica for causality and for the values that its
-//! writes imply. After the faults, the replicas must become equal and quiescent, keep no tombstone, and have all that was acknowledged.
+//! The clients of eventual groups, and their checks. After each turn, `history` checks a replica for
+//! causality and for the values that its writes imply. After the faults, the replicas must converge, quiesce,
+//! keep no tombstone, and have all acknowledged writes.
 
 mod history;
 
@@ -45,11 +46,11 @@ pub(super) struct Eventual {
     updates: SortedMap<(GroupId, Dot), Digest>,
     /// Each group's key that is about to expire.
     pub expiring: SortedMap<GroupId, String>,
-    /// Each with the history and the number of its renewal.
+    /// The renewed keys, each with the history and the operation number of its renewal.
     pub renewed: Vec<(usize, usize, String)>,
-    /// The nodes whose removal may have warned that they have writes.
+    /// The nodes whose removal may have warned of unreplicated writes.
     pub abandoned: NodeSet,
-    /// The nodes with a replica that has begun anew.
+    /// The nodes that have rebuilt a replica.
     rebuilt: NodeSet,
 }
 
@@ -118,7 +119,7 @@ fn draw_mixed(prng: &mut Prng, key: &str, number: usize) -> String {
     }
 }
 
-/// All that a client can see of each key.
+/// The client-visible state of each key.
 fn contents(store: &mut Store) -> SortedMap<String, [String; 5]> {
     let keys = read(store, "KEYS *");
     let reads = ["TYPE #", "CONFLICT.LIST #", "SMEMBERS #", "PEXPIRETIME #", "HMGET # 0 1 2"];
@@ -157,22 +158,22 @@ impl World {
         self.submit((node, group), &commands, None, Waiter::Eventual(Call { history, number, renews }));
     }
 
-    /// After a turn of `node`, in which its stores have made these packets.
+    /// Runs the checks after a turn of `node`, in which its stores produced `packets`.
     pub(super) fn check_merges(&mut self, node: usize, packets: &[(GroupId, Packet)]) {
         let mut eventual = std::mem::take(&mut self.eventual);
         for group in SortedSet::from_iter(eventual.histories.iter().map(|it| it.group)) {
-            // It uses the dots of its lost writes again.
+            // A rebuilding replica reuses the dots of its lost writes.
             if self.store(node, group).is_some_and(|store| store.is_rebuilding()) {
                 eventual.updates.retain(|(own, dot), _| (*own, dot.node) != (group, id(node)));
                 eventual.abandoned.insert(id(node));
                 eventual.rebuilt.insert(id(node));
             }
         }
-        // A replay must repeat each update exactly, because some replicas have the first one.
+        // A replay must repeat each update exactly, because some replicas have the original.
         for (group, Packet(body)) in packets {
             if let Some(Message::Update(update)) = Message::decode(body.bytes()) {
                 let first = eventual.updates.entry((*group, update.last)).or_insert(body.digest());
-                // A replica that has begun anew reuses the dots that no member took from it.
+                // A rebuilt replica reuses the dots that no member has merged from it.
                 let mut others = (0..self.nodes.len()).filter(|other| *other != node);
                 let is_merged = |other| self.store(other, *group).is_some_and(|it| it.has_write(update.last));
                 if *first != body.digest() && eventual.rebuilt.contains(id(node)) && !others.any(is_merged) {

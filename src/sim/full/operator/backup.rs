@@ -20,11 +20,11 @@ use quorate_replica::snapshot_files::path_of;
 use quorate_store::Store;
 use quorate_store::snapshot::import::Imported;
 
-/// A backup has every write that was acknowledged before it began, apart from the gaps that it names.
+/// A backup has every write that was acknowledged before it began, apart from the gaps that it reports.
 const COMPLETE: &str = "backups are complete";
 const RESTORED_NODES: usize = 4;
 
-/// What clients have been told, in the classes of the configuration.
+/// The writes acknowledged to clients, in the classes of the configuration.
 pub(super) struct Acknowledged {
     /// Reports the violation of a property.
     pub violate: fn(String) -> !,
@@ -32,10 +32,10 @@ pub(super) struct Acknowledged {
     histories: Vec<(History, Operations)>,
 }
 
-/// What a new cluster is made from.
+/// The data from which a new cluster is created.
 pub(super) enum Source {
     File(Vec<u8>),
-    /// The snapshots of the groups that survivors had, by their old ids.
+    /// The survivors' snapshots, by old group id.
     Survivors(Manifest, Vec<(GroupId, Vec<u8>)>),
 }
 
@@ -148,7 +148,8 @@ impl World {
         self.check_source((&taken.header.manifest, Source::File(file)), (unreached, &missing), acknowledged);
     }
 
-    /// It may lack the eventual writes of the nodes in `unreached`, and the `missing` groups.
+    /// Checks a source. It may lack the eventual writes of the nodes in `unreached`, and the `missing`
+    /// groups.
     pub(super) fn check_source(
         &mut self,
         (manifest, source): (&Manifest, Source),

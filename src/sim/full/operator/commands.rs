@@ -29,25 +29,25 @@ pub(in crate::full) enum Command {
         allows_missing: bool,
     },
     AddSpare(Joiner),
-    /// Keeps the spare ready until healing has used it.
+    /// Keeps the spare ready until automatic healing has used it.
     AwaitHealing,
 }
 
 pub(super) enum Done {
     Plain,
-    /// With a warning of a loss.
+    /// Finished with a warning of data loss.
     Warned,
     Backup(Box<Taken>, Vec<u8>),
 }
 
-/// What a process shares with the world.
+/// The state that an operator's process shares with the simulator.
 #[derive(Default)]
 pub(super) struct Terminal {
     /// `--accept-data-loss`.
     pub accepts_loss: bool,
-    /// Whether it has `operator.token`, whose key is the operator's here.
+    /// Whether the process has `operator.token`. Here its key is the operator's key.
     pub has_token_key: bool,
-    /// The content of the new node's charter file.
+    /// The epoch certificates and the catalog for the new node's `charter_file`.
     pub charter: RefCell<Option<(Vec<EpochCertificate>, Option<Catalog>)>>,
     pub result: Cell<Option<Result<Done, Stopped>>>,
 }
@@ -178,7 +178,7 @@ async fn change_groups(
         .accepting_loss(accepts_loss);
     let driver = control.catalog_driver(&survey).await?;
     match driver.apply(&mut change, driver.believe(survey.catalog)?).await {
-        // An earlier attempt has dropped it without saying so, or it was never created.
+        // An earlier attempt dropped the class without reporting it, or the class was never created.
         Err(why) if why.message == ChangeError::NoSuchClass(request.name().into()).to_string() => Ok(()),
         result => result.map(drop),
     }

@@ -1,4 +1,4 @@
-//! What an operator does next. Many requests are unfit, and the control plane must refuse them.
+//! Chooses an operator's next command. Many requests are invalid, and the control plane must refuse them.
 
 use super::Command;
 use crate::full::inspect::{id, index};
@@ -27,7 +27,7 @@ pub(in crate::full) enum Operation {
     Rebalance,
     /// Drains a node, and restarts it.
     Drain,
-    /// Loses a node for good, and replaces it by hand or by a spare.
+    /// Loses a node permanently, and replaces it manually or with a spare.
     Lose,
     Backup,
     /// Creates a class, or drops the last one that it has created.
@@ -40,7 +40,8 @@ impl World {
         (!all.is_empty()).then(|| all.swap_remove(self.prng.below(all.len() as u64) as usize))
     }
 
-    /// What must be done, and must succeed once the faults end: what was interrupted, and the replacement of a node that is lost.
+    /// The command that is required next, and must succeed once the faults end: finishing an interrupted
+    /// operation, or replacing a lost node.
     pub(super) fn duty(&mut self, operator: usize) -> Option<Command> {
         let catalog = self.catalog();
         if self.operators[operator].operations == [Operation::Groups] {
@@ -55,7 +56,7 @@ impl World {
         }
         let newest = catalog.sections().operations.first().filter(|operation| !operation.is_undo);
         Some(Command::Submit(match newest.map(|operation| operation.change.clone()) {
-            // Only the request itself yields the charter file of a new node.
+            // Only the original request yields a new node's epoch certificates.
             Some(NodeChange::Add(new, role)) if self.is_out(new.member.id) => Request::Add(new, role),
             Some(NodeChange::Replace(old, new)) if self.is_out(new.member.id) => Request::Replace(old, new),
             _ if !catalog.unfinished().is_empty() => Request::Resume,
@@ -85,7 +86,8 @@ impl World {
             },
             Operation::Remove => Request::Remove(member_id(node)),
             Operation::Replace => {
-                // A node that is down is evicted before its groups move. Beside a Byzantine one, that can be more faults than they tolerate.
+                // A node that is down is evicted before its groups move. Together with a Byzantine node, that
+                // can exceed the faults that the groups tolerate.
                 let node = self.byzantine.and(now.nodes()).iter().next().unwrap_or(node);
                 Request::Replace(member_id(node), self.joiner(Some(node))?)
             }

@@ -1,4 +1,5 @@
-//! `quorate force-new-cluster`, on what a loss of power would leave of all correct nodes. The old cluster goes on.
+//! Runs `quorate force-new-cluster` on copies of all correct nodes' disks, as a power loss would leave them.
+//! The old cluster keeps running.
 
 use super::backup::Source;
 use crate::full::World;
@@ -17,12 +18,12 @@ use quorate_runtime::config::Resolved;
 use quorate_store::{HashKey, Options, Store};
 use std::path::{Path, PathBuf};
 
-/// With all nodes as survivors, it has every acknowledged write, and no part of a transaction.
+/// With all nodes as survivors, the new cluster has every acknowledged write and no partial transaction.
 const COMPLETE: &str = "a forced cluster is complete";
 
 type Snapshots = Vec<(GroupId, Vec<u8>)>;
 
-/// The set has the nodes whose eventual writes the command names as lost.
+/// The returned set holds the nodes whose eventual writes the command reports as lost.
 fn recover(configs: &[Resolved], sizes: &Sizes) -> Result<(Manifest, Snapshots, NodeSet), RunError> {
     let survivors = configs.iter().map(|config| Survivor::open_unlocked(config, sizes));
     let mut survivors = survivors.collect::<Result<Vec<_>, _>>()?;
@@ -31,7 +32,7 @@ fn recover(configs: &[Resolved], sizes: &Sizes) -> Result<(Manifest, Snapshots, 
     let open = OpenTransactions::settle(&survivors, &manifest)?;
     let mut warnings = Vec::new();
     for (group, _) in manifest.groups() {
-        // No member of a new class may have heard of it yet. It is then empty, and is checked as that.
+        // Possibly no member of a new class has heard of it yet. The class is then checked as empty.
         let empty = || Store::new(Options { group, key: HashKey([0; 16]), bucket_bits: 1 });
         let state = open.recover(&survivors, group)?;
         warnings.extend(state.iter().flat_map(|(it, _)| it.warnings.clone()));
@@ -47,7 +48,7 @@ fn recover(configs: &[Resolved], sizes: &Sizes) -> Result<(Manifest, Snapshots, 
 }
 
 impl World {
-    /// Copies a node's files to a directory of its own on `to`, and returns its configuration for that.
+    /// Copies a node's files to a separate directory on `to`, and returns a configuration that uses the copy.
     fn copy_node(&mut self, node: usize, to: &mut Disk) -> Resolved {
         let home = PathBuf::from(format!("node-{}", node + 1));
         let moved = |path: &Path| home.join(path.strip_prefix(data()).unwrap_or(path));

@@ -1,5 +1,6 @@
-//! Operators give one command after another to the production control plane, while all faults go on and their own processes die too.
-//! They repeat, resume or cancel what was interrupted.
+//! Simulated operators, which send one command after another to the production control plane. Meanwhile all
+//! faults continue, and the operators' own processes are killed too. They repeat, resume or cancel
+//! interrupted commands.
 
 mod backup;
 mod commands;
@@ -30,34 +31,35 @@ use std::sync::Arc;
 
 /// After a refusal or a dry run, the members and the catalog are as before.
 const REFUSAL: &str = "a refusal changes nothing";
-/// Once the faults end, whatever has begun ends. A command that reports success has had its effect.
+/// Once the faults end, every operation that has begun finishes. A command that reports success has had its
+/// effect.
 const FINISHES: &str = "operations finish";
 /// A valid class is refused only because a group is unavailable, because of other changes, or because its prefix has keys.
 const CHANGES_COMPLETE: &str = "changes of the catalog complete";
 
-/// How the refusal of a prefix with keys begins.
+/// The start of the error message for a prefix that already has keys.
 const KEYS_EXIST: &str = "keys with the prefix";
-/// An operator looks at its command within this time, and repeats one that has failed within ten times as much.
+/// An operator polls its command within this time, and repeats a failed one within ten times this time.
 const POLL_US: u64 = 40_000;
 
 #[derive(Default)]
 pub(super) struct Operator {
     pub operations: &'static [Operation],
-    /// What it repeats until that succeeds or is refused.
+    /// The command that it repeats until it succeeds or is refused.
     pub command: Option<Command>,
     attempt: Option<Attempt>,
     /// Why the last attempt has failed.
     pub failure: String,
     /// A step of an interrupted command may yet take effect.
     has_stray_steps: bool,
-    /// The class that it has asked for, until it drops that, and when clients begin to use the prefix.
+    /// The class that it has requested, until it drops the class, and when clients begin to use the prefix.
     class: Option<Definition>,
     use_at: Option<u64>,
     /// The names of the commands that have succeeded.
     completed: SortedSet<&'static str>,
 }
 
-/// One process.
+/// One process that runs a command.
 struct Attempt {
     /// The operator's command, or one that resumes or cancels it.
     command: Command,
@@ -65,13 +67,13 @@ struct Attempt {
     terminal: Rc<Terminal>,
     dies_at: Option<u64>,
     before: (Membership, Arc<Catalog>),
-    /// Nobody else can change those.
+    /// Nothing else can change the membership or the catalog during this attempt.
     is_alone: bool,
     acknowledged: Acknowledged,
 }
 
 impl Operator {
-    /// Those who create and drop classes come first.
+    /// The operators that create and drop classes come first.
     pub fn all(swarm: &Swarm) -> Vec<Operator> {
         use Operation::*;
         let (count, switches) = swarm.groups.as_ref().map_or((0, false), |mix| (mix.operators, mix.switches));
@@ -108,7 +110,7 @@ impl World {
         self.operators.iter().any(has_work) || dead.any(|node| self.joiner(Some(node)).is_some())
     }
 
-    /// Has the first operator repeat a command until it succeeds. `meanwhile` runs every 100 ms.
+    /// Makes the first operator repeat a command until it succeeds. `meanwhile` runs every 100 ms.
     pub(super) fn carry_out(&mut self, command: Command, mut meanwhile: impl FnMut(&mut World)) {
         self.operators[0].completed.clear();
         let has_succeeded = (0..600).any(|_| {
@@ -120,7 +122,7 @@ impl World {
         hold!(FINISHES, has_succeeded, "{command:?}: {}", self.operators[0].failure);
     }
 
-    /// Healing has taken too long.
+    /// Checks that no operation is unfinished. Called when healing has taken too long.
     pub(super) fn check_finished(&self) {
         let last = Vec::from_iter(
             self.operators.iter().map(|it| (it.command.as_ref().map(Command::name), &it.failure)),
@@ -134,7 +136,7 @@ impl World {
         );
     }
 
-    /// An operator's pause has ended.
+    /// Runs an operator's next step after its pause.
     pub(super) fn operate(&mut self, index: usize) {
         let (operator, now) = (&mut self.operators[index], self.now);
         if let Some((_, class)) = operator.use_at.take_if(|at| *at <= now).zip(operator.class.as_ref()) {
@@ -224,7 +226,7 @@ impl World {
     fn interrupted(&mut self, index: usize, attempt: &Attempt) {
         self.operators[index].has_stray_steps |= matches!(attempt.command, Command::Submit(_));
         self.members.used.extend(attempt.command.joiner().map(|new| new.member.id));
-        // Its warnings are unknown.
+        // Any warnings of the interrupted command are unknown.
         self.eventual.abandoned.extend(leaver(&attempt.command));
     }
 
@@ -275,7 +277,7 @@ impl World {
         }
         self.coverage.saw(Reached::ChangeRefused);
         self.check_unchanged(attempt, &failure.message);
-        // What has begun before this refusal becomes a duty.
+        // An operation that began before this refusal is picked up later by `duty`.
         let must_succeed = matches!(command, Command::Backup { .. }) && self.is_healing;
         must_succeed.then_some(command)
     }
@@ -308,9 +310,9 @@ impl World {
                 victim.into_iter().for_each(|node| self.destroy(node));
                 next = self.members.needs_healing().then_some(Command::AwaitHealing);
             }
-            // Healing leaves a known loss to the operator.
+            // Automatic healing leaves a known data loss to the operator.
             Command::AwaitHealing if self.eventual.is_only_at(self.lost()) => return None,
-            // So it does, with an alert, where a silent host may have taken writes.
+            // It also does so, with an alert, if an unresponsive host may have accepted writes.
             Command::AwaitHealing
                 if matches!(done, Done::Warned)
                     && self.lost().iter().any(|node| self.outside[index(node)].was_silent) =>

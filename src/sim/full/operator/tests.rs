@@ -1,4 +1,5 @@
-//! Every command succeeds without faults, and each property of operations can fail.
+//! Tests that every command succeeds without faults, and that the check of each property of operations can
+//! fail.
 
 use super::*;
 use crate::full::{MemberMix, groups};

@@ -1,5 +1,5 @@
-//! A Byzantine region. It either runs twice, after Twins (Bano and others, 2021), or makes one of PBFT's attacks on the overlay. Each false
-//! message may come from any of its nodes.
+//! A Byzantine region. It either runs twice, as in Twins (Bano et al., 2021), or runs one of the PBFT attacks
+//! on the overlay. Each false message may come from any of its nodes.
 
 use crate::byzantine::{Attack, PbftAttackers};
 use crate::full::event::Event;
@@ -54,7 +54,7 @@ impl World {
         self.nodes[node].index != node
     }
 
-    /// Deals the other regions out to the two copies of a twinned region. Some hear both.
+    /// Randomly assigns the other regions to the two copies of a twinned region. Some hear both.
     pub(in crate::full) fn shuffle_twins(&mut self) {
         if let Some(Byzantine::Twinned(audiences)) = &mut self.regions.byzantine {
             let (first, both) = (self.prng.next_u64(), self.prng.next_u64() & self.prng.next_u64());
@@ -62,7 +62,7 @@ impl World {
         }
     }
 
-    /// Returns the message unless the Byzantine region has dealt with it.
+    /// Returns the message unless the Byzantine region has intercepted it.
     pub(in crate::full) fn attack(&mut self, from: usize, outgoing: Outgoing) -> Option<Outgoing> {
         let is_attacked =
             Some(outgoing.group) == self.regions.group && !matches!(outgoing.message, Message::Forward(_));
@@ -104,7 +104,7 @@ impl World {
         (fate == MessageFate::Pass).then_some(outgoing)
     }
 
-    /// The two copies never meet, and each reaches only its audience.
+    /// The two copies never communicate, and each reaches only its assigned regions.
     fn send_among_twins(&mut self, from: usize, outgoing: &Outgoing, audiences: [u64; 2]) {
         if let Some(instance) = self.nodes[from].instance.as_ref().filter(|_| self.is_twin(from)) {
             // A replica that believes that it has no links does not lead.

@@ -1,4 +1,5 @@
-//! A region never contradicts itself: whichever nodes represent it, its messages to other regions are those of one correct PBFT replica.
+//! Checks that a region never contradicts itself: whichever nodes represent it, its messages to other regions
+//! are those of one correct PBFT replica.
 
 use crate::violation::hold;
 use quorate_core::base::{Digest, NodeId, Slot, SortedMap, View};
@@ -7,7 +8,7 @@ use quorate_core::wire::pbft::{Change, Message, Vote, digest};
 
 const PROPERTY: &str = "region-consistency";
 
-/// What a region may say only once about a slot.
+/// A statement that a region may make with only one digest per slot.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Statement {
     /// A pre-prepare or a prepare.

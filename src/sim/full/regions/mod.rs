@@ -19,7 +19,7 @@ use quorate_core::wire::{Message, raft};
 
 const ISOLATION: &str = "group-isolation";
 
-/// What the world keeps about the hierarchical group of a run.
+/// The simulator's state for the hierarchical group of a run.
 #[derive(Default)]
 pub(super) struct Regions {
     pub group: Option<GroupId>,
@@ -52,7 +52,7 @@ impl World {
         terms.max().map(|(_, node)| node)
     }
 
-    /// After a turn of `node`.
+    /// Runs the checks after a turn of `node`.
     pub(super) fn check_region(&mut self, node: usize, output: &Output) {
         let Some(own) = self.regions.group.filter(|_| !self.is_byzantine(node)) else { return };
         let is_behind = self.hierarchical(node).and_then(|core| {
@@ -105,7 +105,7 @@ impl World {
         self.nodes_of(region).into_iter().for_each(|node| self.stop(node));
     }
 
-    /// Takes the leadership from a region's representative.
+    /// Makes a region's representative lose its leadership.
     pub(super) fn depose(&mut self, region: usize) {
         let Some((node, group)) = self.representative(region).zip(self.regions.group) else { return };
         let millis = 400 + self.prng.below(600);

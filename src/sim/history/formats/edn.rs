@@ -1,16 +1,17 @@
-//! Jepsen's histories in EDN: maps with `:process`, `:type`, `:f`, `:value`, and perhaps `:key`, `:time`, `:error`; one a line, or in
-//! one list. A `:value` may be the pair `[key value]` of an independent key.
+//! Reads Jepsen histories in EDN. Events are maps with `:process`, `:type`, `:f` and `:value`, and optionally
+//! `:key`, `:time` and `:error`. They come one per line or in a single list. A `:value` may be the pair
+//! `[key value]` of an independent key.
 //!
-//! Only what histories are made of is read: nil, booleans, integers, texts, keywords, symbols, vectors, lists, sets, maps; tags are
-//! passed over. The parser has a stack of its own with a limit.
+//! Only the forms that occur in histories are supported: nil, booleans, integers, strings, keywords, symbols,
+//! vectors, lists, sets and maps. Tags are skipped. The parser uses an explicit stack of limited depth.
 
 use super::super::event::{Builder, Invocation, Literal, Outcome, Verb};
 use super::{FormatError, LINE_BYTES_MAX};
 
-/// Forms inside forms.
+/// The maximum nesting depth.
 const DEPTH_MAX: usize = 16;
 
-/// A piece of EDN.
+/// An EDN value.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Form {
     /// nil
@@ -32,7 +33,7 @@ pub enum Form {
 /// One event of a history.
 #[derive(Debug)]
 pub struct Event<'a> {
-    /// Jepsen's client; it has at most one operation under way.
+    /// The Jepsen client, which has at most one pending operation.
     pub process: u64,
     /// invoke, ok, fail or info.
     pub kind: &'a str,
@@ -40,9 +41,9 @@ pub struct Event<'a> {
     pub function: &'a str,
     /// The key, if the event names one.
     pub key: Option<String>,
-    /// Arguments or answer.
+    /// The arguments or the result.
     pub value: &'a Form,
-    /// A failure that says why, which is not that a comparison failed.
+    /// The event carries an error, so a `fail` does not mean that a comparison failed.
     pub is_error: bool,
     /// The event's time, in nanoseconds.
     pub time: Option<u64>,
@@ -51,7 +52,7 @@ pub struct Event<'a> {
 }
 
 impl Event<'_> {
-    /// Tells it to the builder.
+    /// Adds the event to the history.
     pub fn tell(self, builder: &mut Builder) -> Result<(), FormatError> {
         let line = self.line;
         let at = |problem: String| FormatError::at(line, problem);
@@ -75,7 +76,7 @@ impl Event<'_> {
             "ok" if matches!(verb, Verb::Read | Verb::FieldsRead) => {
                 (Outcome::Ok, Some(literal(value).map_err(at)?))
             }
-            // Other answers echo what was asked.
+            // Other replies only echo the request.
             "ok" => (Outcome::Ok, None),
             "fail" => (Outcome::Fail, None),
             "info" => (Outcome::Unknown, None),
@@ -94,7 +95,8 @@ impl Event<'_> {
     }
 }
 
-/// Takes the pair `[key value]` apart: a read's or write's value is no vector of its own, a compare-and-set's is one of two scalars.
+/// Splits the pair `[key value]` of an independent key. This is unambiguous: the value of a read or write is
+/// never a vector, and that of a compare-and-set is a vector of two scalars.
 fn independent(verb: Verb, value: &Form) -> (Option<String>, &Form) {
     let Form::Sequence(pair) = value else { return (None, value) };
     let [key, inner] = &pair[..] else { return (None, value) };
@@ -137,7 +139,7 @@ fn name(form: &Form) -> String {
     }
 }
 
-/// Collects lines until a form is whole, for lists go over many lines.
+/// Collects lines until a form is complete, because a list can span many lines.
 #[derive(Default)]
 pub struct Reader {
     parser: Parser,
@@ -156,7 +158,7 @@ impl Reader {
         }
         Ok(())
     }
-    /// The file ends.
+    /// Checks that no bracket is open at the end of the file.
     pub fn finish(&self) -> Result<(), FormatError> {
         let open = self.parser.stack.len();
         let whole = open == 0;
@@ -186,7 +188,7 @@ fn event(builder: &mut Builder, form: &Form, line: u64) -> Result<(), FormatErro
         None if get("type").is_some() && get("f").is_some() => {
             return Err(FormatError::at(line, "missing :process"));
         }
-        // The nemesis is a process too, but no client.
+        // Jepsen's nemesis is a process, but not a client.
         _ => return Ok(()),
     };
     let event = Event {
@@ -205,9 +207,9 @@ fn event(builder: &mut Builder, form: &Form, line: u64) -> Result<(), FormatErro
     event.tell(builder)
 }
 
-/// Reads the one form that `text` is.
+/// Parses `text` as exactly one form.
 pub fn parse_one(mut text: &str) -> Result<Form, String> {
-    // A list of events would be taken apart; a value is never one.
+    // The parser splits a top-level list into events. A value must stay whole.
     let mut parser = Parser { is_value: true, ..Parser::default() };
     let mut found = None;
     while let Some(token) = next_token(&mut text)? {
@@ -220,7 +222,6 @@ pub fn parse_one(mut text: &str) -> Result<Form, String> {
     found.ok_or_else(|| "expected a value".into())
 }
 
-/// What EDN is written with.
 #[derive(PartialEq, Debug)]
 enum Token {
     Open(char),
@@ -228,7 +229,7 @@ enum Token {
     Atom(Form),
 }
 
-/// The next token, and `text` shortened by it; none at the end of the line or at a comment.
+/// Removes the next token from `text`. Returns `None` at the end of the line or at a comment.
 fn next_token(text: &mut &str) -> Result<Option<Token>, String> {
     loop {
         *text = text.trim_start_matches(|c: char| c.is_whitespace() || c == ',');
@@ -248,7 +249,7 @@ fn next_token(text: &mut &str) -> Result<Option<Token>, String> {
                 *text = &text[2..];
                 return Ok(Some(Token::Open('#')));
             }
-            // A tag: what follows is read without it.
+            // Skip a tag and read the value that follows it.
             '#' => {
                 word(text);
             }
@@ -305,7 +306,8 @@ fn code_point(chars: &mut impl Iterator<Item = (usize, char)>) -> Result<char, S
     point.ok_or_else(|| format!("\\u{digits} is not a valid character"))
 }
 
-/// Puts tokens together. A list around everything is taken apart, so that memory is bounded by one event.
+/// Assembles tokens into forms. A top-level list is returned element by element, so memory is bounded by the
+/// size of one event.
 #[derive(Default)]
 struct Parser {
     stack: Vec<(char, Vec<Form>)>,
@@ -390,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn maps_a_line_and_one_list_say_the_same() {
+    fn one_map_per_line_equals_a_single_list() {
         let events = [
             "{:process 0, :type :invoke, :f :append, :key \"0\", :value \"x 0 0 y\"}",
             "{:process 1, :type :invoke, :f :get, :key \"0\", :value nil}",
@@ -407,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn independent_keys_are_taken_apart_and_an_error_is_no_comparison() {
+    fn independent_keys_are_split_and_an_error_is_not_a_failed_comparison() {
         let text = "{:index 0, :time 5, :process 0, :type :invoke, :f :cas, :value [7 [1 2]]}
             {:index 1, :time 6, :process 1, :type :invoke, :f :cas, :value [8 [1 2]]}
             {:index 2, :time 7, :process 2, :type :invoke, :f :read, :value [8 nil]}
@@ -418,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn forms_are_read_and_nonsense_is_told() {
+    fn parses_forms_and_reports_invalid_input() {
         let read = |text: &str| parse_one(text);
         assert_eq!(read("[1 -2N \"a\\\"\\u0041\\n\" :b/c #{} {} nil]").unwrap(), {
             let text = Form::Text("a\"A\n".into());

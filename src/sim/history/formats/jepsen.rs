@@ -1,8 +1,9 @@
-//! Lines of Jepsen's log: `INFO  jepsen.util - PROCESS  TYPE  F  VALUE`.
+//! Reads lines of Jepsen's log: `INFO  jepsen.util - PROCESS  TYPE  F  VALUE`.
 //!
-//! What the types mean to a register: `:ok` took effect; `:info` may have, at any time; `:fail` of a `:cas` says that the register
-//! did not hold the expected value, and of anything else (a read that timed out) says nothing. A process whose operation ended with
-//! `:info` is done; other lines of the log are passed over.
+//! For a register, `:ok` means that the operation took effect, and `:info` that it may take effect at any
+//! time. `:fail` of a `:cas` means that the register did not hold the expected value. Any other `:fail`, such
+//! as a read that timed out, gives no information. A process is finished once an operation ends with `:info`.
+//! Other log lines are skipped.
 
 use super::super::event::Builder;
 use super::{FormatError, edn};
@@ -15,7 +16,7 @@ pub fn line(builder: &mut Builder, text: &str, number: u64) -> Result<(), Format
     let (kind, rest) = first_word(rest);
     let (function, value) = first_word(rest);
     let known = matches!(kind, ":invoke" | ":ok" | ":fail" | ":info");
-    // The nemesis is a process too, but no client.
+    // Jepsen's nemesis is a process, but not a client.
     let (true, Ok(process)) = (known, process.parse::<u64>()) else { return Ok(()) };
     let value = match value {
         "" | ":timed-out" => edn::Form::Nil,
@@ -28,7 +29,7 @@ pub fn line(builder: &mut Builder, text: &str, number: u64) -> Result<(), Format
         function: function.trim_start_matches(':'),
         key: None,
         value: &value,
-        // The outcome of a compare-and-set is told by echoing its arguments.
+        // A compare-and-set reports a failed comparison by echoing its arguments.
         is_error: kind == ":fail" && !said,
         time: None,
         line: number,

@@ -48,10 +48,10 @@ use serde::Deserialize;
 use serde_json::Value;
 use std::borrow::Cow;
 
-/// What the first line calls the format.
+/// The name of the format in the header line.
 pub const NAME: &str = "quorate history 1";
 
-/// All that a line may have.
+/// All fields that a line may have.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Line<'a> {
@@ -65,7 +65,7 @@ struct Line<'a> {
     op: Option<&'a str>,
     #[serde(default)]
     args: Vec<Value>,
-    /// Told apart: not there, and null.
+    /// Distinguishes a missing field from null.
     #[serde(default, deserialize_with = "present")]
     result: Option<Value>,
     outcome: Option<&'a str>,
@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operations_and_events_say_the_same() {
+    fn operations_and_event_pairs_are_equivalent() {
         let whole = r#"{"format":"quorate history 1","model":"text"}
             {"client":1,"key":"a","op":"append","args":["x"],"result":1,"start":10,"end":20}
             {"client":2,"key":"a","op":"read","result":null,"outcome":"ok","start":15,"end":25}
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn every_mistake_is_told_with_its_line() {
+    fn every_error_reports_its_line() {
         for (line, says) in [
             (r#"{"client":1,"op":"read","start":1"#, "EOF"),
             (r#"{"client":1,"op":"read","end":1}"#, "missing field \"start\""),

@@ -38,7 +38,7 @@ impl Format {
         }
     }
 
-    /// The format that a file seems to have, from its beginning.
+    /// Guesses a file's format from its beginning.
     pub(crate) fn guess(beginning: &str) -> Option<Format> {
         let mut lines =
             beginning.split(['\n', '\r']).map(trim).filter(|l| !l.is_empty() && !l.starts_with(';'));
@@ -59,7 +59,7 @@ impl Format {
     }
 }
 
-/// Bytes that one line or one form may have.
+/// The maximum size of one line or one EDN form.
 pub(crate) const LINE_BYTES_MAX: usize = 16 << 20;
 /// Bytes from which a format is guessed.
 const GUESS_BYTES: usize = 64 << 10;
@@ -68,18 +68,18 @@ fn trim(line: &str) -> &str {
     line.trim_matches(text_file::is_blank)
 }
 
-/// Why a file is no history.
+/// Why a file is not a valid history.
 #[derive(thiserror::Error, Debug)]
 pub enum FormatError {
     /// The file cannot be read.
     #[error("cannot read it ({0})")]
     Read(#[from] std::io::Error),
-    /// Nothing is like any format.
+    /// The file matches no format.
     #[error(
         "the file does not begin like a history; decompress it if it is compressed, or give --format jsonl, edn, kv or jepsen"
     )]
     Unlike,
-    /// A line that makes no sense.
+    /// An invalid line.
     #[error("line {line}: {problem}")]
     Line {
         /// The line number, from 1.
@@ -87,13 +87,13 @@ pub enum FormatError {
         /// What is wrong with it.
         problem: String,
     },
-    /// A line that nobody can want.
+    /// A line exceeds the size limit.
     #[error("line {line} is longer than {LINE_BYTES_MAX} bytes")]
     Long {
         /// The line number, from 1.
         line: u64,
     },
-    /// Nothing to check: most likely whatever should have written it did not.
+    /// The file has no operations. Most likely its producer failed to write them.
     #[error("the file contains no operations, so nothing was checked")]
     Empty,
 }
@@ -107,7 +107,7 @@ impl FormatError {
     }
 }
 
-/// Reads a history. `progress` is told now and then how many bytes are read.
+/// Reads a history. `progress` is called periodically with the number of bytes read.
 pub fn read(
     input: impl BufRead,
     format: Option<Format>,
@@ -158,7 +158,7 @@ pub fn read(
     }
     progress(total);
     let history = builder.finish();
-    // Refused operations are operations: a history of nothing but refusals is a true one.
+    // Refused operations count: a history with only refusals is valid.
     let is_empty = history.operations.is_empty() && history.refused == 0;
     if is_empty { Err(FormatError::Empty) } else { Ok((history, format)) }
 }
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_without_operations_is_no_good_news() {
+    fn a_file_without_operations_is_an_error() {
         assert!(matches!(from_text(""), Err(FormatError::Empty)));
         assert!(matches!(from_text("hello"), Err(FormatError::Unlike)));
         assert!(matches!(from_text("{\"format\":\"quorate history 1\"}"), Err(FormatError::Empty)));

@@ -1,9 +1,14 @@
-//! Makes a transaction or a script all or nothing under Quorate's own limits, from feature level 6 on.
+//! Makes a transaction or a script all or nothing under the limits that Quorate has and Redis does not, from
+//! feature level 6 on.
 //!
-//! It runs after a [`Savepoint`]. The first command that a limit refuses *stops* it, and everything returns to the savepoint. Other errors
-//! remain the replies of single commands, as in Redis.
+//! The transaction or script runs after a [`Savepoint`]. The first command that a limit refuses *stops* it,
+//! and all its changes are rolled back. Other errors remain the replies of single commands, as in Redis.
 //!
-//! All replicas must stop the same ones. So each runs the reads too and makes the whole reply, apart from the batch's other replies.
+//! All replicas must stop the same transactions and scripts. So each replica also runs their reads and builds
+//! their whole reply, separately from the batch's other replies.
+//!
+//! In a transaction across partitions, a *tentative step* runs and is undone. Its writes are recorded, and
+//! the commit repeats them.
 
 use crate::commands::reply::{Reserve, write_error};
 use crate::commands::search::Savepoint;
@@ -22,12 +27,14 @@ use quorate_resp::coordination::Verb;
 use quorate_resp::transaction::stopped;
 use std::borrow::Cow;
 
-/// The writes that a transaction across partitions may leave to its commit in one group. Changing it needs a new feature level.
+/// The most bytes of writes that a transaction across partitions may defer to its commit in one group.
+/// Changing it needs a new feature level.
 pub(crate) const DEFERRED_BYTES_MAX: usize = LENGTH_MAX;
 /// The buffer for replies keeps at most this much memory.
 const KEPT_BYTES_MAX: usize = 64 << 10;
 
-/// Runs a transaction or a script, and appends its reply to `replies.bytes`. `body` makes that reply.
+/// Runs a transaction or a script, and appends its reply to `replies.bytes`. `body` executes it and builds
+/// that reply.
 #[inline]
 pub(crate) fn run(
     state: &mut State,
@@ -41,7 +48,8 @@ pub(crate) fn run(
     let Atomic { is_active, stop, has_written, .. } = &mut state.entry.atomic;
     let (stop, has_written) = (stop.take(), *has_written);
     *is_active = false;
-    // Only the reply of a write needs space that all replicas agree on.
+    // Only a write's reply is admitted by a rule on which all replicas agree, because its refusal changes the
+    // state.
     let stop =
         stop.or_else(|| has_written.then(|| state.entry.reserve.admit_whole(made.bytes.len()).err())?);
     if let Some(cause) = stop {
@@ -58,7 +66,8 @@ pub(crate) fn run(
     send_reply(state, made, replies);
 }
 
-/// Like `run`, for a transaction that no limit can stop, or a share of one that other groups run too.
+/// Like `run`, for a transaction that no limit can stop, or for this group's share of a transaction that
+/// other groups run too.
 pub(crate) fn run_decided(
     state: &mut State,
     replies: Option<&mut Replies>,
@@ -106,10 +115,11 @@ fn send_reply(state: &mut State, mut made: Replies, replies: Option<&mut Replies
     }
 }
 
-/// Adds a write that is about to run to those of a tentative step, in a form that has the same effect when it is repeated.
+/// Records a write that a tentative step is about to run, in a form that has the same effect when the commit
+/// repeats it.
 #[cold]
 pub(crate) fn note_write(state: &mut State, command: &Command<'_>) -> Result<(), CommandError> {
-    // A script's calls come here themselves.
+    // A script is not recorded, because each command that it calls is.
     if command.op.is_read() || matches!(command.op, Op::Eval | Op::Evalsha) {
         return Ok(());
     }
@@ -124,7 +134,7 @@ pub(crate) fn note_write(state: &mut State, command: &Command<'_>) -> Result<(),
         if DEFERRED_BYTES_MAX < bytes {
             return Err(too_much_deferred());
         }
-        // The chunks of a large value are undone with the step.
+        // Copy a large value's bytes, because its chunks are undone with the step.
         args.push(match is_large {
             true => Cow::from(Vec::from_iter(value.chunks(&state.table)).concat()),
             false => Cow::from(arg),

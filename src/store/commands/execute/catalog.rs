@@ -1,4 +1,9 @@
-//! The internal commands of feature level 3. Each must be alone in its batch, which bounds the signature checks of an entry to one.
+//! Executes the internal commands that read or change the catalog and move keys between groups, from feature
+//! level 3 on.
+//!
+//! The catalog defines the key classes and their groups. A fence is a key prefix that a group refuses because
+//! another class owns it. Each command must be alone in its batch, so a log entry needs at most one signature
+//! check.
 //!
 //! | opcode | arguments | reply |
 //! |---|---|---|
@@ -7,9 +12,10 @@
 //! | [`FENCE`] | catalog | `+OK` if the group now has its fences, `+CONFLICT` if it keeps others that are not older |
 //! | [`FIND`], a read | prefix, bucket u32 | the beginning of a key with the prefix, or else the next bucket, or 0 at the end |
 //! | [`MEASURE`], a read, from level 5 | partitions u32, bucket u32 | see [`measure_batch`](crate::measure_batch) |
-//! | [`IMPORT`], from level 4 | a piece of a resize | `+OK` if the group has applied it, `+CONFLICT` if an earlier one is missing |
+//! | [`IMPORT`], from level 4 | a numbered batch of a resize | `+OK` if the group has applied it, `+CONFLICT` if an earlier one is missing |
 //!
-//! They are not [`Op`](quorate_resp::Op)s. A transaction that contains one is discarded, like any with an unknown opcode.
+//! They are not [`Op`](quorate_resp::Op)s. A transaction that contains one is discarded, like any with an
+//! unknown opcode.
 
 use crate::CommandError;
 use crate::commands::reply::write_error;
@@ -31,7 +37,7 @@ use std::sync::Arc;
 /// One `FIND` or `MEASURE` stops at the first bucket boundary after this many keys, so that it does not delay other commands.
 const KEYS_PER_FIND: usize = 4096;
 
-/// Whose catalogs a group accepts. It is equal on all replicas.
+/// The conditions under which a group accepts a catalog. They are the same on all replicas.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Authority {
     pub cluster: ClusterId,
@@ -41,7 +47,7 @@ pub(crate) struct Authority {
     pub operator: Option<VerifyingKey>,
 }
 
-/// What the execution of an entry needs to know of the protocol that has ordered it.
+/// The properties of the consensus protocol that affect how a log entry is executed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FaultModel {
     /// Whether members may be Byzantine.
@@ -51,19 +57,19 @@ pub struct FaultModel {
 }
 
 impl FaultModel {
-    /// That of the protocol which the class has now.
+    /// Returns the fault model of the class's current protocol.
     pub fn of(class: &Class) -> FaultModel {
         FaultModel { is_byzantine: class.protocol.capabilities().is_byzantine(), operator: class.operator }
     }
 }
 
-/// An internal command in its group.
+/// An internal command, with the context in which a group executes it.
 pub(crate) struct Internal<'a> {
     pub frame: Frame<'a>,
     pub group: GroupId,
     /// `None` in a store that belongs to no cluster.
     pub authority: Option<Authority>,
-    /// Whether it came through the log.
+    /// Whether the command came through the log.
     pub may_write: bool,
 }
 
@@ -144,7 +150,7 @@ impl Internal<'_> {
         Ok(state.routing.fences == offered.fences && state.routing.writers == offered.writers)
     }
 
-    /// The catalog in the first argument, if this group may act on it.
+    /// Decodes the catalog in the first argument. Fails unless this group may act on it.
     fn catalog(&self) -> Result<Catalog, CommandError> {
         let catalog = self.frame.args().next().and_then(Catalog::decode);
         let catalog = catalog.ok_or(CommandError::Catalog("it is malformed"))?;
@@ -201,7 +207,8 @@ fn status(is_done: bool) -> Answer<'static> {
 }
 
 fn replace(state: &mut State, routing: Routing) {
-    // This group would not see a change to a watched key that another group now owns. Watches hold only hashes, so all end.
+    // This group would not see a change to a watched key that another group now owns. Watches store only
+    // hashes of keys, so all of them are dropped.
     if routing.fences.iter().any(|prefix| state.routing.fence_of(prefix.as_bytes()).is_none()) {
         *state.table.watches_mut() = Default::default();
     }

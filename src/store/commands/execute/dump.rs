@@ -25,7 +25,7 @@ use quorate_resp::rdb::{self, Collection, Input, Piece, write};
 use std::borrow::Cow;
 use std::cell::Cell;
 
-/// What decoding a payload may allocate. Changing it needs a new feature level.
+/// The most bytes that decoding a payload may allocate. Changing it needs a new feature level.
 const DECODED_BYTES_MAX: u64 = 2 * WORK_MAX;
 
 fn joined<'a>(table: &'a Table, stored: &'a [u8]) -> Cow<'a, [u8]> {
@@ -94,9 +94,9 @@ pub(crate) struct Paged<'a> {
 
 pub(crate) struct Part {
     pub value: write::Value,
-    /// The rank at which the next part begins.
+    /// The rank (element index) at which the next part begins, or `None` after the last part.
     pub next: Option<usize>,
-    /// The nodes of a stream.
+    /// For a stream, the number of listpack nodes in this part.
     pub nodes: u64,
 }
 
@@ -110,13 +110,13 @@ impl<'a> Paged<'a> {
         self.collection.kind() == Type::Stream
     }
 
-    /// With the earliest deadline, for a hash that has one.
+    /// If this is a hash whose fields can expire, the hash and its earliest deadline.
     fn expiring(self) -> Option<(Expiring<'a>, Option<Stamp>)> {
         let Hash::Expiring(hash) = Hash::of(self.table, self.record, self.now)? else { return None };
         Some((hash, hash.next_deadline()))
     }
 
-    /// What precedes the parts. `nodes` is the sum of theirs.
+    /// The bytes that precede the parts. `nodes` is the sum of the parts' `nodes`.
     pub fn header(self, nodes: u64) -> write::Value {
         let kind = match self.collection.kind() {
             Type::List => Collection::List,
@@ -132,7 +132,7 @@ impl<'a> Paged<'a> {
         }
     }
 
-    /// About `bytes` of elements from `rank` on.
+    /// Encodes about `bytes` bytes of elements, starting at index `rank`.
     pub fn next_part(self, rank: usize, bytes: usize) -> Part {
         self.part(rank, bytes, &|stored| joined(self.table, stored).into())
     }
@@ -189,7 +189,8 @@ pub(crate) fn dump(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
 
 /// RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ count] [APPEND].
 ///
-/// `APPEND` is our own. It merges a stream into the stored one, so that an import can send one of any size, and repeat any part.
+/// `APPEND` is an extension. It merges a stream into the stored one, so that an import can send a stream of
+/// any size in parts, and repeat any part.
 pub(crate) fn restore(
     state: &mut State,
     mut args: Args<'_>,
@@ -232,7 +233,7 @@ pub(crate) fn restore(
     if !appends {
         state.remove(key);
     }
-    // No part may fail now, and only the whole is announced.
+    // Suspend the memory limit and events: no piece may fail now, and only the whole `RESTORE` is announced.
     let outer = (std::mem::take(&mut state.local.events), std::mem::take(&mut state.entry.memory_max));
     let outcome = pieces.iter().try_for_each(|piece| store(state, key, piece, execute));
     (state.local.events, state.entry.memory_max) = outer;
@@ -271,7 +272,8 @@ fn decode(state: &State, payload: &[u8]) -> Result<Vec<Piece>, CommandError> {
     }
 }
 
-/// Finds every reason to refuse a piece, and moves its large values into chunks. Unused chunks are freed after the command.
+/// Runs every check that could refuse a piece, and moves its large values into chunks. Unused chunks are
+/// freed after the command.
 fn prepare(state: &mut State, piece: &mut Piece) -> Outcome {
     let max = crate::commands::types::blob::name_bytes_max(state.level);
     let check_name = |name: &[u8]| match name.len() {

@@ -20,7 +20,8 @@ use quorate_resp::command::Group;
 /// The work of counting one more or one fewer reference to a chunk.
 const CHUNK_REFERENCE_WORK: u64 = 256;
 
-/// Charges the entry the estimate of a write, or refuses the write. `is_step` says that it is part of an admitted transaction.
+/// Charges a write's estimated work to the entry, or refuses the write. `is_step` means that the write is
+/// part of an admitted transaction.
 #[inline]
 pub(crate) fn begin(state: &mut State, command: &Command<'_>, is_step: bool) -> Outcome {
     state.entry.measured.set(0);
@@ -74,7 +75,8 @@ pub(crate) fn charge_all<'a>(state: &mut State, steps: impl Iterator<Item = Comm
     Ok(())
 }
 
-/// The last costly command may pass the limit, so that a record of any size can be copied.
+/// Checks the estimated work of the `earlier` costly commands and of the `last` one. The last may exceed the
+/// limit, so that a record of any size can be copied.
 fn admit_estimate(state: &State, earlier: u64, last: u64) -> Outcome {
     if WORK_MAX <= earlier {
         return Err(CommandError::TransactionTooCostly { limit: WORK_MAX });
@@ -85,7 +87,7 @@ fn admit_estimate(state: &State, earlier: u64, last: u64) -> Outcome {
     Ok(())
 }
 
-/// `first` describes the command's first key.
+/// Estimates the work of a command. `first` describes its first key.
 fn work_of(state: &State, command: &Command<'_>, first: Estimate) -> u64 {
     match command.op {
         op if Cost::of(op) == Cost::Metered => 1,
@@ -93,7 +95,7 @@ fn work_of(state: &State, command: &Command<'_>, first: Estimate) -> u64 {
             SLOW_FLOAT_WORK
         }
         Op::Flushall | Op::Flushdb => flush_work(state),
-        // It copies the chunks at both ends of the range.
+        // `SETRANGE` copies the chunks at both ends of the range.
         Op::Setrange if first.is_large => 2 * CHUNK_BYTES as u64,
         op if stores_result(op) => {
             let mut seen = SortedSet::new();
@@ -119,13 +121,13 @@ fn adds_slow_float(state: &State, command: &Command<'_>) -> bool {
     stored.is_some_and(is_slow) || args.last().is_some_and(is_slow)
 }
 
-/// What a key may hold when a command runs.
+/// An upper bound of what a key holds when a command runs.
 #[derive(Clone, Copy, Default)]
 struct Estimate {
     weight: u64,
     /// An earlier step may have stored a number that is slow to convert.
     has_slow_float: bool,
-    /// It was a large string before the command or the transaction.
+    /// The key held a large string before the command or the transaction.
     is_large: bool,
 }
 
@@ -142,7 +144,7 @@ impl Estimate {
         let weight = record.size() + CHUNK_REFERENCE_WORK * chunks as u64;
         Estimate { weight, has_slow_float: false, is_large: 0 < chunks }
     }
-    /// The key keeps its value or gets this one.
+    /// Widens the estimate to also cover a value that the key may get.
     fn include(&mut self, weight: u64, has_slow_float: bool) {
         self.weight = self.weight.max(weight);
         self.has_slow_float |= has_slow_float;

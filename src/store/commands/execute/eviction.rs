@@ -1,10 +1,15 @@
-//! A class as a cache. Each entry deletes keys until the group is within its limit, and chooses them by the state and the entry alone.
+//! Evicts keys, so that a class can serve as a cache. Each log entry deletes keys until the group is within
+//! its memory limit. The choice of keys depends only on the state and the entry, so all replicas agree.
 //!
-//! As in Redis, a victim is the worst of a few sampled keys. The use of keys lies in hidden records, as one array of cells that keys share by
-//! their hash. Reads count only if they are in the log, where the front ends put a sample of them. Changing a rule needs a new feature level.
+//! As in Redis, the victim is the worst of a few sampled keys. The recency or frequency of use is stored in
+//! hidden records, as one array of cells that keys share by their hash. Reads count only if they are in the
+//! log, where the front ends put a sample of them. Changing a rule needs a new feature level.
 //!
-//! From feature level 5 on, only a write that has taken effect causes evictions. One that would not fit after all possible evictions is
-//! refused, and an upload does not count until its command has run.
+//! From feature level 5 on, only a write that has taken effect causes evictions. A write that would not fit
+//! even after all possible evictions is refused, and the upload of a large command does not count until that
+//! command has run.
+//!
+//! Each record holds one block of cells:
 //!
 //! ```text
 //! chunks::PREFIX · r · number u32   CELLS times u32. LRU: the time of the last use. LFU: its period u16 · uses u16
@@ -29,18 +34,19 @@ use quorate_resp::events::Class;
 use quorate_resp::statistics::Count;
 
 const CELLS: usize = 128;
-/// There is one cell for so many bytes of the limit.
+/// There is one cell for every this many bytes of the memory limit.
 const BYTES_PER_CELL: u64 = 256;
 /// The unit of LRU's time. It wraps after 199 days.
 const TICK_MS: u64 = 4;
 /// LFU halves its counts after each period.
 const PERIOD_MS: u64 = 4 * 60 * 1000;
 const SAMPLES: usize = 8;
-/// A sample ends after so many records, if it has a key.
+/// Sampling ends after this many records, if it has found a key to evict.
 const SAMPLED_MAX: usize = 256;
-/// The records that an entry may examine, and as many more as it has bytes. Later entries do the rest.
+/// The number of records that an entry may examine, plus one for each of its bytes. Later entries do the
+/// remaining evictions.
 const EXAMINED_MAX: usize = 32 << 10;
-/// The blocks of cells that an entry frees after the limit or the policy has changed.
+/// The most unused blocks of cells that one entry frees after the limit or the policy has changed.
 const FREED_MAX: usize = 1024;
 
 impl Policy {
@@ -100,7 +106,8 @@ pub(crate) fn note_use(state: &mut State, command: &Command<'_>) {
     }
 }
 
-/// Only one replica runs a read, so all note the reads of a batch beforehand.
+/// Records the use of the keys that a batch reads. Only one replica executes a read, so all replicas do this
+/// before the batch runs.
 pub(crate) fn note_reads(state: &mut State, batch: &[u8]) {
     for command in Reader::new(batch).map(unnamed) {
         let steps = command.args().nth(1).filter(|_| command.op == Op::Exec).unwrap_or_default();
@@ -111,8 +118,8 @@ pub(crate) fn note_reads(state: &mut State, batch: &[u8]) {
     }
 }
 
-/// The key with the lowest goes first.
-fn worth(state: &State, place: Place, record: &Record) -> u64 {
+/// A key's score under the eviction policy. The key with the lowest score is evicted first.
+fn eviction_score(state: &State, place: Place, record: &Record) -> u64 {
     let cell = || {
         let (key, at) = locate(state, place);
         u32::from_le_bytes(block(state, &key)[at])
@@ -135,10 +142,11 @@ fn hidden_bytes(state: &State) -> u64 {
     state.table.hidden().bytes + blocks + weight(&scripts::cache_key())
 }
 
-/// Adds the records that it has looked at to `examined`.
+/// Samples some keys and returns the one to evict. Adds the number of records that it has looked at to
+/// `examined`.
 fn choose(state: &State, held: &[&Locks], random: u64, examined: &mut usize) -> Option<Vec<u8>> {
     let (table, needs_deadline, before) = (&state.table, is_volatile(state.entry.eviction.policy), *examined);
-    let may_go = |record: &Record| {
+    let is_evictable = |record: &Record| {
         !is_hidden(record.key())
             && (!needs_deadline || record.deadline() != Stamp::ZERO)
             && !held.iter().any(|locks| locks.excludes_declared(&[locks::of_key(record.key(), true)]))
@@ -149,7 +157,7 @@ fn choose(state: &State, held: &[&Locks], random: u64, examined: &mut usize) -> 
         let (mut records, rank) =
             (Vec::from_iter(bucket.iter()), |record: &Record| record.mark() ^ random as u32);
         records.sort_unstable_by(|a, b| rank(a).cmp(&rank(b)).then_with(|| a.key().cmp(b.key())));
-        let found = records.into_iter().inspect(|_| *examined += 1).filter(|record| may_go(record));
+        let found = records.into_iter().inspect(|_| *examined += 1).filter(|record| is_evictable(record));
         sample.extend(
             found.take(SAMPLES - sample.len()).map(|it| (Place { bucket: at as u32, mark: it.mark() }, it)),
         );
@@ -159,18 +167,20 @@ fn choose(state: &State, held: &[&Locks], random: u64, examined: &mut usize) -> 
             break;
         }
     }
-    let worst = sample.into_iter().min_by_key(|(place, record)| worth(state, *place, record)).map(|it| it.1);
+    let worst =
+        sample.into_iter().min_by_key(|(place, record)| eviction_score(state, *place, record)).map(|it| it.1);
     // If few keys expire, a sample finds none.
     let earliest = || {
         let buckets = table.deadlines().places().map(|place| table.bucket(place.bucket as usize));
-        buckets.flat_map(in_order).inspect(|_| *examined += 1).find(|record| may_go(record))
+        buckets.flat_map(in_order).inspect(|_| *examined += 1).find(|record| is_evictable(record))
     };
     worst.or_else(earliest).map(|record| record.key().into())
 }
 
-/// Returns false if the group is above its limit, and has no key that could ever go.
+/// Evicts keys until the group is within its limit, or `examined_max` records have been examined. Returns
+/// false if the group is above its limit and has no evictable key.
 fn evict(state: &mut State, held: &[&Locks], examined_max: usize) -> bool {
-    // A resize needs both its ends to hold the same keys.
+    // A resize needs its source and its target to hold the same keys.
     let must_wait = state.is_importing
         || state.routing.is_frozen()
         || held.iter().any(|it| it.as_slice().last() == Some(&locks::WHOLE));
@@ -185,7 +195,7 @@ fn evict(state: &mut State, held: &[&Locks], examined_max: usize) -> bool {
             state.notify(Class::Evicted, "evicted", &key);
             state.local.statistics.add(Count::Evicted, 1);
         }
-        // Or the next key in this cell would inherit the count.
+        // Reset the cell, or the next key in it would inherit the count.
         if matches!(state.entry.eviction.policy, AllLfu | VolatileLfu) {
             change_cell(state, state.table.place(&key), |_| 0);
         }
@@ -197,9 +207,10 @@ fn evict(state: &mut State, held: &[&Locks], examined_max: usize) -> bool {
     true
 }
 
-/// Lets the entry pass the limit, if keys can be evicted afterwards. No key under the `held` locks is evicted.
+/// Prepares eviction for an entry. Lets the entry exceed the memory limit if keys can be evicted afterwards.
+/// No key under the `held` locks is evicted.
 pub(crate) fn before_entry(state: &mut State, held: &[&Locks]) {
-    // With zero trust, a node must not influence which keys go.
+    // With zero trust, a single node must not influence which keys are evicted.
     if matches!(state.entry.access.author, Some(Author::Node)) {
         return;
     }
@@ -230,14 +241,15 @@ pub(crate) fn before_entry(state: &mut State, held: &[&Locks]) {
 }
 
 pub(crate) fn after_entry(state: &mut State, held: &[&Locks], entry_bytes: usize) {
-    // Work that the entry has left expects its keys.
+    // Do not evict while the entry has unfinished background work, which expects its keys to exist.
     if 0 < state.entry.eviction.bytes
         && !state.local.search.has_work()
         && !crate::commands::types::model::has_work(state)
     {
         let uploaded = state.entry.eviction.staged_bytes.saturating_sub(staged_weight(state)) as usize;
         evict(state, held, EXAMINED_MAX + entry_bytes + uploaded.min(BATCH_BYTES_MAX));
-        // A snapshot lacks what is still to be collected, so a replica that loads one would not hold the chunks of the victims.
+        // Free the victims' chunks now. A snapshot omits chunks that await collection, so a replica that
+        // loads one would not hold them.
         if state.entry.eviction.checks_fit {
             collect::step(state);
         }

@@ -29,7 +29,7 @@ use quorate_resp::events::Class;
 use std::borrow::Cow;
 use std::cell::Cell;
 
-/// DEL key..., UNLINK key...: large values are dropped in later steps either way.
+/// DEL key..., UNLINK key...: with both commands, large values are freed later, in small steps.
 pub(crate) fn del(state: &mut State, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let mut gone = 0;
     for key in args {
@@ -95,8 +95,9 @@ pub(crate) fn copy(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>)
     let copy = source.cloned();
     reply.integer(i64::from(copy.is_some()));
     if let Some(mut record) = copy {
-        // Deleted hashes are freed at a pace that follows the bytes of commands, and a short COPY can create many fields. Without this,
-        // repeated copies would allocate faster than that pace frees.
+        // Deleted hashes are freed at a rate proportional to the bytes of commands, but a short COPY can
+        // create many fields. Without this extra freeing, repeated copies would allocate faster than memory
+        // is freed.
         if let View::Hash(fields) | View::Object(_, fields) = record.view() {
             state.table.drop_step(2 * fields.len());
         }
@@ -190,11 +191,12 @@ pub(crate) fn kind(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> 
     Ok(())
 }
 
-/// Places that RANDOMKEY draws before it counts.
+/// The number of random positions that RANDOMKEY tries before it falls back to a scan.
 const DRAWS_MAX: usize = 1024;
 
-/// RANDOMKEY: draws places, as Redis does, until one holds a key to be seen. Where keys are few and buckets many that may take long: then
-/// the key of a drawn number is looked for.
+/// RANDOMKEY: tries random positions in the hash table, as Redis does, until one holds a visible key. With
+/// few keys and many buckets that may take long, so after `DRAWS_MAX` tries it scans from a random start
+/// instead.
 pub(crate) fn randomkey(state: &mut State, database: u8, reply: &mut Reply<'_>) -> Outcome {
     let (table, mut prng, looked_at) = (&state.table, state.entry.prng.clone(), Cell::new(0));
     let visible = |record: &&Record| {
@@ -204,7 +206,7 @@ pub(crate) fn randomkey(state: &mut State, database: u8, reply: &mut Reply<'_>) 
     let drawn = (0..DRAWS_MAX).find_map(|_| draw(table, &mut prng).filter(visible));
     match drawn.or_else(|| {
         if database == 0 {
-            count_off(table, visible, &mut prng)
+            scan_from_random_record(table, visible, &mut prng)
         } else {
             nearest(table, database, visible, &mut prng)
         }
@@ -217,7 +219,7 @@ pub(crate) fn randomkey(state: &mut State, database: u8, reply: &mut Reply<'_>) 
             * if drawn.is_some() || database != 0 { looked_at.get() } else { table.len() + looked_at.get() }
                 as u64,
     );
-    // A user who may see few keys makes it read many.
+    // For a user who may see few keys, the command examines many records, so charge for them.
     if state.entry.access.scope.is_some() {
         reply.looked_at(looked_at.get());
     }
@@ -225,8 +227,8 @@ pub(crate) fn randomkey(state: &mut State, database: u8, reply: &mut Reply<'_>) 
     Ok(())
 }
 
-/// One try. A bucket has places for three times as many records as buckets hold on average, and some: so a record that has its bucket
-/// for itself is drawn no more often than others.
+/// Tries one random position. Each bucket counts as having a little over three times the average number of
+/// records, so that a record that is alone in its bucket is drawn no more often than others.
 fn draw<'t>(table: &'t Table, prng: &mut Prng) -> Option<&'t Record> {
     let buckets = table.bucket_count();
     let bucket = table.bucket(prng.below(buckets as u64) as usize);
@@ -235,8 +237,8 @@ fn draw<'t>(table: &'t Table, prng: &mut Prng) -> Option<&'t Record> {
     (place < bucket.len()).then(|| in_order(bucket)[place])
 }
 
-/// From the record of a drawn number on, the first that can be seen.
-fn count_off<'t>(
+/// Picks a record by a random index, and returns the first visible record from there on.
+fn scan_from_random_record<'t>(
     table: &'t Table,
     visible: impl Fn(&&Record) -> bool + Copy,
     prng: &mut Prng,
@@ -249,13 +251,14 @@ fn count_off<'t>(
     })?;
     let found = table.used().nth(first).and_then(|b| in_order(b).into_iter().skip(left).find(visible));
     let mut later = table.used().skip(first + 1).chain(table.used().take(first + 1));
-    // In order, because whether a user's patterns run out of steps depends on it.
+    // Test the records in a fixed order, because the order decides whether a user's patterns run out of
+    // matching steps.
     let least =
         |bucket: Bucket<'t>| in_order(bucket).into_iter().filter(visible).min_by_key(|record| record.key());
     found.or_else(|| later.find_map(least))
 }
 
-/// The first key of a database from a drawn bucket on.
+/// The first visible key of a database, starting from a random bucket.
 fn nearest<'t>(
     table: &'t Table,
     database: u8,
@@ -272,7 +275,7 @@ pub(crate) fn dbsize(state: &State, database: u8, reply: &mut Reply<'_>) -> Outc
     Ok(())
 }
 
-/// FLUSHALL or FLUSHDB [ASYNC | SYNC]: the memory is given back in later steps either way.
+/// FLUSHALL or FLUSHDB [ASYNC | SYNC]: in both modes, the memory is freed later, in small steps.
 pub(crate) fn flush(
     state: &mut State,
     only: Option<u8>,
@@ -284,15 +287,16 @@ pub(crate) fn flush(
         return Err(CommandError::Syntax);
     }
     // Indexes belong to database 0.
-    let spares = |only: &u8| {
+    let keeps_other_data = |only: &u8| {
         state.table.keys_of(*only) < state.keys() || *only != 0 && !state.local.search.indexes.is_empty()
     };
-    if let Some(only) = only.filter(spares) {
+    if let Some(only) = only.filter(keeps_other_data) {
         flush_one(state, only);
         reply.ok();
         return Ok(());
     }
-    // Once a record is not small, the size bounds of all buckets are reset.
+    // If the table may hold a record above `SMALL_MAX`, the flush resets the size bounds of all buckets, so
+    // charge for that.
     if SMALL_MAX < state.table.used_memory() - state.local.search.bounds || SMALL_MAX < state.exact_memory() {
         state.measure(state.table.bucket_count() as u64 / 4);
     }

@@ -34,10 +34,11 @@ use quorate_resp::events::Class;
 use quorate_resp::reply::Version;
 use quorate_resp::{Op, skip};
 
-/// A read may prepare this much before it notices that its reply has no space left.
+/// The work that is charged to a read whose reply turns out to be too long. A read may prepare this many
+/// bytes before it notices that.
 const DISCARDED_REPLY_WORK: u64 = 16 << 10;
 
-/// Carries a command out. With `replies` its own is appended there.
+/// Executes a command. If `replies` is given, appends the command's reply to it.
 pub(crate) fn execute(state: &mut State, command: &Command<'_>, mut replies: Option<&mut Replies>) {
     match command.op {
         Op::Staged => return upload::run(state, command, replies, execute),
@@ -64,7 +65,8 @@ fn run_script(state: &mut State, command: &Command<'_>, replies: Option<&mut Rep
     });
 }
 
-/// Whether a feature is in use that `execute_plain_set` lacks. It names every field, so that a new one does not compile until it is judged.
+/// Whether a feature is in use that `execute_plain_set` does not support. It names every field, so that a new
+/// field does not compile until someone has decided whether it matters here.
 #[inline(always)]
 fn needs_general_path(state: &State) -> bool {
     let State {
@@ -94,7 +96,7 @@ fn needs_general_path(state: &State) -> bool {
         origin: _,
         prng: _,
         write_prng: _,
-        // `is_full_for` has these.
+        // `is_full_for` checks these.
         memory_max: _,
         is_full: _,
         // A plain `SET` is not charged, and its reply is short.
@@ -107,7 +109,8 @@ fn needs_general_path(state: &State) -> bool {
         upload: _,
         mode: _,
         held_locks: _,
-        // The table has the savepoint, and a tentative step has no plain commands.
+        // The table itself records changes for a savepoint, and a tentative step of a transaction never takes
+        // the fast path.
         atomic: _,
     } = entry;
     access.scope.is_some()
@@ -117,8 +120,8 @@ fn needs_general_path(state: &State) -> bool {
         || routing.has_fences()
 }
 
-/// Does what `execute` would for a `SET` without options, unless a feature that `run` checks is in use. Returns whether it did.
-/// `slot` is a hint for `Table::overwrite`.
+/// The fast path for a `SET` without options. It has the same effect as `execute`, and returns false without
+/// any effect if a feature that `run` checks is in use. `slot` is a hint for `Table::overwrite`.
 #[inline(always)]
 pub(crate) fn execute_plain_set(
     state: &mut State,
@@ -171,7 +174,8 @@ pub(crate) fn answer_counted(
     }
 }
 
-/// Replicas that owe no reply skip a read, so its work must not reach `EntryContext::work`.
+/// Executes a read. Replicas that do not have to reply skip it, so its work must not be added to
+/// `EntryContext::work`, which all replicas must agree on.
 #[inline(never)]
 fn answer_read(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies>, limit: usize) {
     let Some(replies) = replies else { return };
@@ -203,7 +207,7 @@ fn answer_write(
 fn answer(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies>, limit: usize) {
     state.table.relieve();
     let Some(replies) = replies else {
-        let _refused_everywhere_alike = run(state, command, &mut Reply::nowhere());
+        let _same_error_on_all_replicas = run(state, command, &mut Reply::nowhere());
         return;
     };
     let (start, is_read) = (replies.bytes.len(), command.op.is_read());
@@ -226,13 +230,15 @@ fn answer(state: &mut State, command: &Command<'_>, replies: Option<&mut Replies
         if is_read && reply.is_too_long() {
             state.measure(DISCARDED_REPLY_WORK);
         }
-        // A command that fails has written nothing, one whose reply is too long a part of it.
+        // A command that fails has written nothing, but one whose reply is too long has written a part of
+        // that reply.
         replies.bytes.truncate(start);
         fail(state, replies, &error);
     }
 }
 
-/// A command of a transaction or script that can be stopped always has a reply, so none of its errors misses this.
+/// Writes an error reply, and stops the running transaction or script if a limit caused the error. Every
+/// replica builds the replies of such commands, so all their errors pass through here.
 #[cold]
 fn fail(state: &mut State, replies: &mut Replies, error: &CommandError) {
     note_error(state, error);

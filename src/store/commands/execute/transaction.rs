@@ -1,4 +1,6 @@
-//! `WATCH` and `EXEC`. The front queues the commands after `MULTI` and sends them as one `EXEC` (`resp::transaction`).
+//! `WATCH` and `EXEC`. The front end queues the commands after `MULTI` and sends them as one `EXEC`
+//! (`resp::transaction`). Those commands are called its *steps*. In a transaction across partitions, each
+//! group runs its *share* of the steps.
 
 use super::{answer_counted, atomic, estimate};
 use crate::commands::reply::{Reply, Reserve, write_error};
@@ -21,7 +23,8 @@ use quorate_resp::reply::{Version, Writer};
 use quorate_resp::transaction::{FLAG_SHARE, LITERAL, TIME, Ticket, stopped};
 use std::mem::take;
 
-/// The short replies of so many steps need no admission. Changing it needs a new feature level.
+/// A transaction of up to this many steps with short replies needs no check of its reply size. Changing it
+/// needs a new feature level.
 const CERTAIN_STEPS_MAX: usize = 64;
 
 /// WATCH key...
@@ -38,14 +41,14 @@ pub(crate) fn watch(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>
     Ok(())
 }
 
-/// What a limit does to a step.
+/// What happens when a limit refuses a step.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Limits {
-    /// It refuses that step alone: below feature level 6, and among reads.
+    /// Only that step fails. This applies below feature level 6, and to transactions that only read.
     Skip,
-    /// It stops the transaction.
+    /// The whole transaction is stopped and undone.
     Stop,
-    /// Nothing, because the transaction has been decided, or is certain to fit.
+    /// Limits do not apply, because the transaction has been decided, or is certain to fit.
     Passed,
 }
 
@@ -67,12 +70,13 @@ pub(crate) fn exec(state: &mut State, command: &Command<'_>, replies: Option<&mu
     {
         return run_steps(state, (steps, version), replies, Limits::Skip);
     }
-    // Only the replica that owes replies has run the reads before this.
+    // Reseed, because only the replica that answers the clients has run the earlier reads, and now all
+    // replicas run reads.
     state.entry.prng = Prng::from_seed(state.entry.write_prng.next_u64());
     let is_decided = is_share && !state.entry.atomic.is_rehearsal || cannot_be_stopped(state, steps.clone());
     let limits = if is_decided { Limits::Passed } else { Limits::Stop };
     let run = |state: &mut State, made: &mut Replies| {
-        // All replicas make these replies, so an entry's time depends on their sum.
+        // All replicas build these replies, so their total size bounds the time that an entry takes.
         if limits == Limits::Stop && REPLIES_MADE_MAX <= state.entry.named_reply_bytes {
             return state.entry.atomic.stop = Some(CommandError::RepliesTooLong { limit: REPLIES_MADE_MAX });
         }
@@ -85,7 +89,7 @@ pub(crate) fn exec(state: &mut State, command: &Command<'_>, replies: Option<&mu
     }
 }
 
-/// The reply to a transaction that does not run.
+/// Writes the reply to a transaction that does not run.
 #[cold]
 fn write_verdict(
     replies: &mut Replies,
@@ -113,7 +117,7 @@ fn run_steps(
         Writer::new(&mut replies.bytes, version).array(steps.clone().count());
     }
     let memory_max = state.entry.memory_max;
-    // The commands of other clients in this entry must not cut it short.
+    // Reset the work count, so that other clients' commands in this entry cannot cut the transaction short.
     let mut other_work = if level::METERING <= state.level { take(&mut state.entry.work) } else { 0 };
     for step in steps {
         let mut used = replies.as_ref().map_or(0, |replies| replies.bytes.len() - start);
@@ -167,7 +171,7 @@ fn is_certain(state: &State, step: &Command<'_>) -> bool {
     }
 }
 
-/// The limits on a step's keys and values.
+/// Checks the limits on a step's keys and values.
 fn admit_arguments(state: &State, step: &Command<'_>) -> Outcome {
     records::admit(state, step)?;
     blob::admit(state, step)?;
@@ -206,7 +210,7 @@ fn admit<'a>(state: &mut State, mut args: Args<'a>) -> Result<Option<Frames<'a>>
             None => return Err(CommandError::UnknownOpcode { opcode: step.opcode, level: state.level }),
             Some(Command { op: Op::Watch | Op::Exec | Op::Once, .. }) => return Err(CommandError::Syntax),
             Some(command) if command.op.is_internal() => return Err(CommandError::Syntax),
-            // These would refuse one partition's share of a command.
+            // Run these checks now, or they could later refuse only one partition's share of a command.
             Some(command) if is_check => {
                 state.routing.admit(&command)?;
                 admit_arguments(state, &command)?;
@@ -251,7 +255,8 @@ fn grows_with_data(op: Op) -> bool {
         || Cost::of(op) == Cost::Metered
 }
 
-/// What the unions among the steps add at least, so that a transaction which cannot store them is refused whole.
+/// A lower bound of the bytes that the unions among the steps add, so that a transaction which cannot store
+/// them is refused as a whole.
 fn union_growth<'a>(state: &State, steps: impl Iterator<Item = Command<'a>> + Clone) -> u64 {
     let is_union = |step: &Command<'_>| matches!(step.op, Op::Sunionstore | Op::Zunionstore);
     if state.level < level::METERING || !steps.clone().any(|step| is_union(&step)) {

@@ -1,7 +1,8 @@
-//! [`BackupSource`]: one partition of a backup as the source of a resize. It runs in the operator's process.
+//! [`BackupSource`]: restores one partition of a backup, by acting as the source of a resize. It runs in the operator's process.
 //!
-//! A group with consensus gets the usual pieces, each with a signature. An eventual group has no common log, so one of its replicas gets
-//! plain writes, and passes them on like a client's.
+//! A group with consensus gets the same numbered batches (pieces) as in a resize, each with a signature. An
+//! eventually consistent group has no common log, so one of its replicas gets plain writes, and passes them
+//! on like a client's.
 
 use super::source::{self, CopyOrder, CopyStep};
 use super::target;
@@ -22,15 +23,15 @@ use quorate_core::crypto::SigningKey;
 use quorate_core::limits::BULK_BYTES_MAX;
 use quorate_resp::{Op, batch};
 
-/// Where a partition of a backup goes.
+/// Describes the restore of one partition of a backup.
 pub struct RestoreOrder<'a> {
     /// The number of the partition.
     pub partition: u32,
-    /// The partitions that the class has in the backup.
+    /// The number of partitions that the class has in the backup.
     pub partitions: u32,
     /// The whole new class.
     pub to: &'a Class,
-    /// About the size of a batch.
+    /// The approximate size of a batch.
     pub piece_bytes: usize,
     /// Signs the pieces.
     pub key: &'a SigningKey,
@@ -38,7 +39,7 @@ pub struct RestoreOrder<'a> {
     pub now: Stamp,
 }
 
-/// What the partitions of a backup hold.
+/// The totals of the partitions of a backup.
 #[derive(Clone, Debug, Default)]
 pub struct Contents {
     /// The keys that are restored.
@@ -47,9 +48,9 @@ pub struct Contents {
     pub expired_keys: usize,
     /// The logical bytes of the restored keys, by their new group.
     pub key_bytes: SortedMap<GroupId, u64>,
-    /// What one replica of all groups stores.
+    /// The bytes that all groups together store, for one replica each.
     pub bytes: u64,
-    /// The part of that which must stay in memory.
+    /// The part of `bytes` that must stay in memory.
     pub ram_bytes: u64,
 }
 
@@ -57,9 +58,10 @@ pub struct Contents {
 pub struct BackupSource<'a> {
     state: State,
     order: RestoreOrder<'a>,
-    /// For an eventual class: the next key, as its bucket and its rank there, and the entries of that key that are sent.
+    /// For an eventual class: the next key, as its bucket and its index there, and the number of its entries
+    /// that have been sent.
     cursor: (usize, usize, usize),
-    /// For an eventual class: the writes that fill no batch yet.
+    /// For an eventual class: the writes for each group that do not fill a batch yet.
     writes: SortedMap<GroupId, Vec<u8>>,
 }
 
@@ -72,7 +74,7 @@ impl<'a> BackupSource<'a> {
         contents: &mut Contents,
     ) -> Result<BackupSource<'a>, String> {
         let mut state = State::new(GroupId(GROUP_ONE.0 + order.partition), table);
-        // A source ends once its group is frozen.
+        // Mark the state as frozen, because a source ends only once its group is frozen.
         (state.routing, state.now) =
             (Routing { fences: vec![String::new()], ..Routing::default() }, timestamp);
         let mut backup = BackupSource { state, order, cursor: (0, 0, 0), writes: SortedMap::new() };
@@ -150,7 +152,7 @@ impl<'a> BackupSource<'a> {
         }
     }
 
-    /// Turns a key, or about a piece of its entries, into writes.
+    /// Turns the next key, or about `piece_bytes` of its entries, into writes.
     fn write_step(&mut self) -> CopyStep {
         let (table, (bucket, rank, sent)) = (&self.state.table, self.cursor);
         if bucket == table.bucket_count() {
@@ -192,7 +194,8 @@ fn merging_command(record: &Record) -> Option<Op> {
     }
 }
 
-/// The backup may be from a time at which the class had another protocol.
+/// Checks that an eventual class can hold the record. The backup may be from a time at which the class had
+/// another protocol.
 fn check_mergeable(table: &Table, record: &Record) -> Result<(), String> {
     let fits = |name: &[u8], value| {
         record.key().len() + name.len() <= NAME_BYTES_MAX
@@ -208,7 +211,8 @@ fn check_mergeable(table: &Table, record: &Record) -> Result<(), String> {
     ))
 }
 
-/// Appends the writes for the entries of a key from `first` on. Returns the next entry if they exceed `bytes_max`.
+/// Appends the writes for a key's entries from index `first` on. If they exceed `bytes_max`, it stops and
+/// returns the index of the next entry.
 fn write_key(
     out: &mut Vec<u8>,
     table: &Table,
@@ -236,7 +240,7 @@ fn write_key(
     next
 }
 
-/// It reads no page before that entry.
+/// The names and values of a record's entries from index `first` on. It reads no page before that entry.
 fn entries_from<'a>(
     table: &'a Table,
     record: &'a Record,

@@ -1,4 +1,4 @@
-//! [`Outbox`]: the operations for one new group, which it cuts into pieces.
+//! [`Outbox`]: queues the copy operations of a resize for one new group, and cuts them into batches, called pieces.
 
 use super::{CHUNK, JOIN};
 use crate::commands::types::blob::{self, CHUNK_BYTES};
@@ -14,9 +14,9 @@ use quorate_resp::blob::Part;
 use std::collections::VecDeque;
 
 enum Item {
-    /// At most a piece of them.
+    /// Encoded operations, at most one piece long.
     Operations(Vec<u8>),
-    /// It is read when it leaves, so a large value costs no memory here.
+    /// A chunk of a large value. It is read only when it is sent, so it costs no memory here.
     Chunk(Part),
 }
 
@@ -27,7 +27,7 @@ pub(super) struct Outbox {
     pub held_bytes: usize,
     piece_bytes: usize,
     sent: u64,
-    /// What it holds must leave although it fills no piece.
+    /// Whether the queued items must be sent even though they do not fill a piece.
     pub is_flushed: bool,
 }
 
@@ -38,7 +38,7 @@ impl Outbox {
     pub fn flush(&mut self) {
         self.is_flushed = !self.items.is_empty();
     }
-    /// Whether the first piece can grow no more.
+    /// Whether the first piece is full.
     pub fn is_due(&self) -> bool {
         1 < self.items.len()
     }
@@ -67,7 +67,7 @@ impl Outbox {
         }
     }
 
-    /// Whether `take` would not wait for the disk.
+    /// Starts reading the next chunks. Returns whether `take` can run without waiting for the disk.
     pub fn prefetch(&self, table: &Table, read_ahead: &mut ReadAhead) -> bool {
         let chunks = self.items.iter().filter_map(|item| {
             let Item::Chunk(part) = item else { return None };
@@ -87,7 +87,8 @@ impl Outbox {
                     self.held_bytes -= bytes.len();
                     body.extend_from_slice(bytes);
                 }
-                // A chunk that is gone reads as zeros. Its value was replaced, which a later operation repeats.
+                // A chunk that no longer exists reads as zeros. Its value has been replaced, and a later
+                // operation sends the new one.
                 Item::Chunk(part) if has_space(part.len) => {
                     write_frame(&mut body, CHUNK, 0, [&blob::copy(table, *part)[..]].into_iter())
                 }

@@ -1,4 +1,8 @@
-//! [`Source`]: sends every key once, and then in rounds those that have changed, until the group is frozen.
+//! [`Source`]: the sending side of a resize. It sends every key of an old group once, and then in rounds the keys that have changed, until the group is frozen (accepts no more writes).
+//!
+//! The table's journal records the changed (dirty) keys. A large collection is *followed* instead: it is
+//! copied in parts, and each edit of the copied part is sent as a *splice*, an operation that edits the key
+//! in place.
 
 use super::outbox::Outbox;
 use super::{DELETE, END, INDEX, MERGE, overlapping};
@@ -24,11 +28,12 @@ use smallvec::SmallVec;
 use std::collections::btree_set::IntoIter;
 use std::iter::Peekable;
 
-/// With this many bytes of changed keys, they go before the rest of the first pass.
+/// Once the changed keys have this many bytes, they are sent before the rest of the first pass.
 const DIRTY_BYTES_AIM: usize = 64 * MIB;
-/// The copy fails if the changes that wait take more memory.
+/// The copy fails if the unsent changes take more memory than this.
 const BACKLOG_BYTES_MAX: usize = 512 * MIB;
-/// An operation ends with the entry that takes it beyond either of these.
+/// An operation ends with the entry that takes it beyond this many bytes, or after `OPERATION_ENTRIES`
+/// entries.
 const OPERATION_BYTES: usize = 16 << 10;
 const OPERATION_ENTRIES: usize = 256;
 /// Looking at a key or a bucket costs about as much as copying this many bytes.
@@ -43,22 +48,23 @@ pub struct CopyOrder {
     pub to: Class,
     /// A random number. A new group takes one stream from each old one.
     pub stream: u64,
-    /// About the size of a batch.
+    /// The approximate size of a batch.
     pub piece_bytes: usize,
 }
 
 /// The result of one step of a copy.
 #[derive(PartialEq, Debug)]
 pub enum CopyStep {
-    /// It has nothing to send yet.
+    /// There is nothing to send yet.
     Pending,
-    /// A batch for a new group, and the percentage of the first pass that is done. The group replies `+OK`, also to a repetition.
+    /// A batch for a new group, and the percentage of the first pass that is done. The group replies `+OK`,
+    /// also to a repeated batch.
     Piece(GroupId, Bytes, u8),
-    /// It has sent all changes from before the previous such step.
+    /// All changes from before the previous `CaughtUp` have been sent.
     CaughtUp,
-    /// The group is frozen, and all is sent.
+    /// The group is frozen, and everything has been sent.
     Done,
-    /// Why it cannot go on.
+    /// The copy has failed for this reason.
     Failed(String),
 }
 
@@ -66,9 +72,9 @@ pub(crate) struct Source {
     order: CopyOrder,
     outboxes: Vec<Outbox>,
     round: Peekable<IntoIter<Box<[u8]>>>,
-    /// The followed collections of which entries may be left.
+    /// The followed collections that may have entries left to copy.
     unfinished: Vec<Box<[u8]>>,
-    /// The definitions as they were sent.
+    /// The definitions of search indexes, as they were last sent.
     indexes: SortedMap<Vec<u8>, Vec<u8>>,
     is_flushing: bool,
     has_ended: bool,
@@ -101,7 +107,8 @@ pub(crate) fn end(state: &mut State) {
     (state.local.source, state.table.journal) = (None, None);
 }
 
-/// Takes the parts of the copy out of the state for `body`. `None` if the copy has failed.
+/// Takes the source and the journal out of the state, and runs `body` with them. Returns `None` if the copy
+/// has failed.
 fn with_source<T>(state: &mut State, body: impl FnOnce(&mut Source, &mut Journal, &State) -> T) -> Option<T> {
     let (mut source, mut journal) = state.local.source.take().zip(state.table.journal.take())?;
     let result = body(&mut source, &mut journal, state);
@@ -127,7 +134,8 @@ pub(crate) fn step(state: &mut State) -> CopyStep {
     })
 }
 
-/// One entry at `rank` of a collection with pages was inserted or replaced, or some were removed there.
+/// Forwards an edit of a followed collection: one entry at index `rank` was inserted or replaced, or some
+/// were removed there.
 #[cold]
 pub(crate) fn note_edit(state: &mut State, key: &[u8], tree: usize, rank: usize) {
     with_source(state, |source, journal, state| {
@@ -212,7 +220,7 @@ impl Source {
         (self.round, journal.dirty_bytes) = (std::mem::take(&mut journal.dirty).into_iter().peekable(), 0);
     }
 
-    /// Does a little of this round. Returns false if nothing is left.
+    /// Does one small unit of the current round. Returns false if nothing is left.
     fn advance(&mut self, journal: &mut Journal, state: &State) -> bool {
         self.work += KEY_WORK;
         if let Some(key) = self.unfinished.pop() {
@@ -251,7 +259,8 @@ impl Source {
         true
     }
 
-    /// `None` for a hidden key, and for one that a transaction has borrowed from another partition.
+    /// The outbox of the new group that gets this key. `None` for a hidden key, and for one that a
+    /// transaction has borrowed from another partition.
     fn outbox(&mut self, state: &State, key: &[u8]) -> Option<&mut Outbox> {
         let slot = Some(key_slot(key))
             .filter(|slot| !is_hidden(key) && self.order.from.group_of_slot(*slot) == state.group)?;
@@ -309,7 +318,8 @@ impl Source {
         (0 < count).then_some(())
     }
 
-    /// Sends one operation with the first of `entries`, and returns their number. Without a `splice` it replaces the key.
+    /// Sends one operation with the first few of `entries`, and returns how many. Without a `splice`, the
+    /// operation replaces the key.
     fn send(
         &mut self,
         state: &State,
@@ -348,7 +358,8 @@ impl Source {
         taken.len()
     }
 
-    /// A script, or a client's `ONCE` record, does not say which keys it is for.
+    /// Sends a record to every new group. A script, or a client's `ONCE` record, does not say which keys it
+    /// is for.
     fn send_to_all(&mut self, record: &Record) {
         let deadline = record.deadline().0.to_le_bytes();
         for outbox in &mut self.outboxes {
@@ -365,7 +376,8 @@ impl Source {
         }
     }
 
-    /// Sends the definitions that have changed. They go first, so the new groups index the documents as those arrive.
+    /// Sends the index definitions that have changed. They go first, so that the new groups index the
+    /// documents as those arrive.
     fn send_indexes(&mut self, state: &State) -> Result<(), String> {
         let stored = search::definitions(state).map_or(&[][..], |fields| fields.items());
         let is_sent = |name: &[u8], value: &[u8]| self.indexes.get(name).is_some_and(|sent| sent == value);
@@ -390,7 +402,8 @@ impl Source {
                     name.escape_ascii()
                 ));
             }
-            // The definition in the partition of its name counts, so another partition's copy must not get there.
+            // The authoritative definition is the one in the partition that owns the index's name, so another
+            // partition's copy must not be sent there.
             for outbox in self.outboxes.iter_mut().filter(|it| {
                 if it.target == home {
                     is_own

@@ -1,4 +1,8 @@
-//! A new group's side of a resize. Its log time stands still until every source has ended, so only they expire keys and close rounds.
+//! The receiving side of a resize: a new group applies the numbered batches (pieces) that the old groups
+//! (sources) send. Its log time stands still until every source has ended, so only the sources expire keys
+//! and close the training rounds of models.
+//!
+//! Its progress is kept in hidden records:
 //!
 //! ```text
 //! audit::PREFIX · m              a hash: source u32 -> nothing, or stream u64 · last number u64; `ENDED` after the last piece
@@ -42,7 +46,7 @@ fn sources(state: &State) -> Option<&Fields> {
     state.look_object(&key(), Kind::Audit).ok()?
 }
 
-/// Sets what follows from the records.
+/// Derives `is_importing` and the log time from the hidden records.
 pub(crate) fn reload(state: &mut State) {
     state.is_importing = sources(state).is_some();
     if state.is_importing {
@@ -50,7 +54,8 @@ pub(crate) fn reload(state: &mut State) {
     }
 }
 
-/// Lets the group take pieces, if it is new in this catalog. Call it with the group's first fences.
+/// Lets the group accept pieces, if it is new in this catalog. Call it when the group first learns which key
+/// prefixes it owns (its fences).
 pub(crate) fn open(state: &mut State, catalog: &Catalog) -> Option<()> {
     let resize =
         catalog.resize().filter(|it| it.phase == Phase::Copying && it.to.contains(&state.group.0))?;
@@ -77,12 +82,13 @@ pub(super) fn sign(group: GroupId, piece: &[u8], key: &SigningKey) -> Bytes {
     batch(IMPORT, &[header, body, &key.sign(&signed_bytes(group, header, body)).0])
 }
 
-/// A piece of a restore from no source. A group replies `+OK` only once all its sources have ended.
+/// An empty piece from no source, which asks whether a restore is complete. A group replies `+OK` only once
+/// all its sources have ended.
 pub fn probe() -> Bytes {
     batch(IMPORT, &[&[0; 20], &[], &Signature::NONE.0])
 }
 
-/// Applies a piece, unless it has. Returns false if an earlier one is missing.
+/// Applies a piece, unless it has been applied before. Returns false if an earlier piece is missing.
 pub(crate) fn import(state: &mut State, mut args: Args<'_>) -> Result<bool, CommandError> {
     let signature = args.clone().nth(2).filter(|_| level::ATOMICITY <= state.level);
     // Any node may pass a signed piece on, because it cannot change it.
@@ -157,7 +163,7 @@ fn apply_piece(state: &mut State, source: &[u8], body: &[u8]) -> Result<(), Comm
         state.local.search.charge_changes(&mut state.table);
     }
     pages::step(&mut state.table);
-    // Nobody reads here yet, so replaced values need no hold.
+    // No client reads from this group yet, so replaced values need not be kept for readers.
     state.table.blobs_mut().forget_released(usize::MAX);
     collect::step(state);
     Ok(())

@@ -1,4 +1,4 @@
-//! A resize under random writes leaves the new groups with exactly the keys of the old ones.
+//! Tests that a resize under random writes leaves the new groups with exactly the keys of the old ones.
 
 use super::source::{CopyOrder, CopyStep};
 use super::target;
@@ -73,7 +73,7 @@ impl Rig {
         order.from.groups().for_each(|group| keyspace(self.store(group)).set_copy(Some(order.clone())));
     }
 
-    /// Every piece arrives twice.
+    /// Runs one copy step, and delivers its batch twice.
     fn step(&mut self, group: GroupId) -> CopyStep {
         let step = keyspace(self.store(group)).copy_step();
         if let CopyStep::Piece(to, batch, _) = &step {
@@ -211,7 +211,8 @@ fn a_transaction_that_waits_when_its_group_freezes_gets_no_locks() {
     };
     rig.begin();
     [1, 2].into_iter().for_each(|id| _ = send(&mut rig, id, Verb::Enqueue, &part.encode()));
-    // The node that sends the fence claims the group, so the fence comes before transaction 2.
+    // The node that sends the fence, which freezes the group, reserves the whole group first. So the fence
+    // comes before transaction 2.
     send(&mut rig, 0, Verb::Resume, &batch(FENCE, &[&WHOLE.to_le_bytes()]));
     send(&mut rig, 1, Verb::Commit, &[]);
     rig.finish();

@@ -1,15 +1,17 @@
 //! [`Budget`]: the steps and the memory that one run of a script may use.
 //!
-//! Lua's incremental collector visits objects in an order that depends on addresses. So it is stopped, and a full collection runs
-//! whenever memory has grown enough. The memory in use is then a function of the script's own actions.
+//! Lua's incremental collector visits objects in an order that depends on addresses. So it is stopped, and a
+//! full collection runs whenever memory has grown enough. The memory in use is then a function of the
+//! script's own actions.
 //!
-//! From feature level 4 on, the interpreter's [`Meter`] counts the work within instructions. Below, surcharges on all instructions estimate it.
+//! From feature level 4 on, the interpreter's [`Meter`] counts the work within instructions. At lower levels,
+//! a surcharge on every instruction estimates that work.
 //!
 //! The prices, in steps:
 //!
 //! - A Lua instruction: 1, plus 1 for each 2 MiB that the script keeps in memory.
 //! - Allocating or collecting memory: 1 for each 16 bytes.
-//! - Making a string; comparing two: 1 for each 32 bytes; 1 for each 128 equal bytes.
+//! - Making a string: 1 for each 32 bytes. Comparing two: 1 for each 128 equal bytes.
 //! - Looking up a key whose hash collides: 1 for each 2 colliding keys after the first 4.
 //! - Resizing a table: 1 for each hash slot, and for each 16 array slots.
 //! - `pairs` and `next`: 1 to 3 for each 16 slots, including empty ones.
@@ -18,10 +20,11 @@
 //! - Matching a pattern: 1 or 2 for each comparison.
 //! - `cjson`, `cmsgpack`, `struct`: 16 for each value; `cjson.decode` also 1 for each byte.
 //! - Compiling: 4 for each byte, 2 for each token, and the lookups of names and constants.
-//! - The result: 8 for each element, 24 for each table or key, 1 for each 32 bytes. A shared table counts each time it appears.
+//! - The result: 8 for each element, 24 for each table or key, 1 for each 32 bytes. A shared table counts
+//!   each time it appears.
 //!
-//! The interpreter also counts the other work within an instruction, such as passing many values or following `__index`. `SCRIPT LOAD`
-//! refuses a script that would use a whole budget to compile.
+//! The interpreter also counts the other work within an instruction, such as passing many values or following
+//! `__index`. `SCRIPT LOAD` refuses a script that would use a whole budget to compile.
 
 use mlua::Lua;
 use quorate_core::base::level;
@@ -31,7 +34,7 @@ use std::cell::Cell;
 
 pub(super) const STEPS_MAX: u64 = 20_000_000;
 pub(super) const MEMORY_BYTES_MAX: usize = 64 * MIB;
-/// Making a Lua state.
+/// The price of creating a Lua state.
 pub(super) const START_STEPS: u64 = 2_000;
 /// Allocating, copying or collecting this many bytes is a step.
 pub(super) const STEP_BYTES: usize = 16;
@@ -46,17 +49,18 @@ pub(super) struct Budget {
     steps: Cell<u64>,
     is_ended: Cell<bool>,
     meter: Option<Meter>,
-    /// What the script's costliest string adds to the price of an instruction.
+    /// The steps that the script's costliest string adds to the price of an instruction, below feature level
+    /// 4.
     surcharge: Cell<usize>,
-    /// The memory of the sandbox itself. The next two exclude it.
+    /// The memory of the sandbox itself. `used` and `live` exclude it.
     baseline: Cell<usize>,
-    /// The memory in use at the last charge, and after the last collection.
+    /// The memory in use at the last charge. `live` is the memory in use after the last collection.
     used: Cell<usize>,
     live: Cell<usize>,
 }
 
 impl Budget {
-    /// A thread may have one budget at a time. Make it before the Lua state.
+    /// A thread may have only one budget at a time. Create it before the Lua state.
     pub fn new(level: u64, steps: u64) -> Budget {
         Budget {
             steps: Cell::new(steps),
@@ -81,7 +85,7 @@ impl Budget {
     pub fn stop_meter(&self) {
         self.steps.set(self.steps.get().saturating_add(self.meter.as_ref().map_or(0, Meter::stop)));
     }
-    /// Memory and work count from here on.
+    /// Starts counting. The memory that is in use now becomes the baseline.
     pub fn start(&self, lua: &Lua) -> mlua::Result<()> {
         self.baseline.set(lua.used_memory());
         self.limit_memory(lua)?;
@@ -100,7 +104,7 @@ impl Budget {
     pub fn steps_left(&self) -> u64 {
         if self.is_ended.get() { 0 } else { STEPS_MAX - self.steps() }
     }
-    /// Ends the run as if it were out of steps, without charging those.
+    /// Ends the run as if it were out of steps, without charging the remaining ones.
     pub fn end(&self) {
         self.is_ended.set(true);
     }
@@ -111,14 +115,15 @@ impl Budget {
     pub fn traversal_steps(&self) -> u64 {
         (self.used.get() / 64) as u64
     }
-    /// The script has got this string.
+    /// Raises the surcharge for a string that the script has obtained.
     #[inline]
     pub fn note_string(&self, text: &[u8]) {
         if NUMERIC_BYTES <= text.len() && !self.is_metered() {
             self.note_lengths(text.len(), numeric_len(text));
         }
     }
-    /// The script has got a string of `len` bytes, of which a conversion to a number may read `numeric`.
+    /// Raises the surcharge for a string of `len` bytes, of which a conversion to a number may read
+    /// `numeric`.
     pub fn note_lengths(&self, len: usize, numeric: usize) {
         self.surcharge.set(self.surcharge.get().max(len / (8 * KIB) + numeric / NUMERIC_BYTES));
     }

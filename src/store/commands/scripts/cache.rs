@@ -80,7 +80,8 @@ pub(crate) fn unpinned(state: &State) -> Vec<Vec<u8>> {
     all.iter().filter(|field| !is_pinned(field.value())).map(|field| field.name().to_vec()).collect()
 }
 
-/// Evicts those scripts, because their text may quote what they wrote. It needs feature level 6.
+/// Evicts the scripts that only `EVAL` has loaded, because their text may quote the data that they wrote. It
+/// needs feature level 6.
 pub(crate) fn evict_unpinned(state: &mut State) {
     for sha in unpinned(state) {
         before_change(state);

@@ -1,4 +1,4 @@
-//! [`Host`]: runs the commands that a script calls.
+//! [`Host`]: runs the commands that a Lua script calls with `redis.call`. Their cost is counted in the steps of the script's budget.
 
 use super::budget::{STEP_BYTES, STEPS_MAX};
 use super::memory::with_overdraft;
@@ -23,15 +23,16 @@ use quorate_resp::{Op, table};
 use quorate_resp::{database, support};
 use std::borrow::Cow;
 
-/// A command costs this much, beside its bytes.
+/// The steps that a command costs, in addition to those for its bytes.
 const CALL_STEPS: usize = 100;
-/// This much of a command's work (`work`) is a step.
+/// This many units of a command's work (see `work`) cost one step.
 const STEP_WORK: usize = 4;
-/// With more bytes in the pages of deleted collections, each write of a script frees some.
+/// Once the unfreed pages of deleted collections exceed this many bytes, each write of a script frees some.
 const ORPHAN_BYTES_MAX: u64 = 32 << 20;
 
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
-/// Clients retry on `TRYAGAIN`, which would repeat those writes.
+/// The error for a locked key after the script has written. It avoids the code `TRYAGAIN`, on which clients
+/// retry and would repeat those writes.
 const LOCKED_AFTER_WRITES: &str = "ERR Script attempted to access an undeclared key that is locked by a transaction that waits for an \
                                    unavailable partition; its earlier writes remain. Pass that key in KEYS, and the script waits for it";
 const WRONG_NUMBER: &str = "ERR Wrong number of args calling Redis command from script";
@@ -41,7 +42,7 @@ pub(super) struct Host<'s> {
     pub run: &'s mut Run,
 }
 
-/// What lasts for one run of a script.
+/// The state of one run of a script.
 pub(super) struct Run {
     /// The version of the replies that the script gets (`redis.setresp`).
     pub version: Version,
@@ -51,7 +52,8 @@ pub(super) struct Run {
     execute: Executor,
     /// For `math.random`.
     pub random: Prng,
-    /// The value that has ended a call. It must not unwind through Lua, where `pcall` could catch it.
+    /// Set if a call has failed because a value could not be read from disk. That failure must not unwind
+    /// through Lua, where `pcall` could catch it.
     pub unreadable: Option<Unreadable>,
 }
 
@@ -76,13 +78,13 @@ impl Run {
 }
 
 impl Host<'_> {
-    /// The reply to a command, and its cost in steps.
+    /// Runs a command. Returns its reply, and its cost in steps.
     pub fn call(&mut self, argv: &[Vec<u8>]) -> (Vec<u8>, u64) {
         let mut replies = Replies::default();
         if let Err(error) = self.dispatch(argv, &mut replies) {
             Writer::new(&mut replies.bytes, self.run.version).error(&error);
         }
-        // No `pcall` catches the end of the budget.
+        // End the script by exhausting its budget, which no `pcall` can catch.
         if self.is_suspended() {
             return (replies.bytes, STEPS_MAX + 1);
         }
@@ -91,7 +93,7 @@ impl Host<'_> {
         (replies.bytes, (CALL_STEPS + bytes / STEP_BYTES + work / STEP_WORK) as u64)
     }
 
-    /// Whether it has called a key of another partition.
+    /// Whether the script is suspended because it has called a command on a key of another partition.
     pub fn is_suspended(&self) -> bool {
         matches!(&self.state.entry.mode, Mode::Script(replay) if replay.call.is_some())
     }
@@ -110,7 +112,7 @@ impl Host<'_> {
         let level = self.state.level;
         let is_known = |kind| match kind {
             Kind::Data(op) => op.level() <= level,
-            // Replicas of earlier releases do not know it, and the error must be the same on all.
+            // Replicas of earlier releases do not know `SENTINEL`, and the error must be the same on all.
             Kind::Local(what) => what != Local::Sentinel,
         };
         let Some(command) = table::find(name).filter(|it| is_known(it.kind)) else {
@@ -152,7 +154,7 @@ impl Host<'_> {
         Ok(())
     }
 
-    /// Gives the keys among `args` their stored form.
+    /// Appends the selected database to the keys among `args`.
     fn with_database<'a>(&self, op: Op, args: &'a [Vec<u8>]) -> Result<Cow<'a, [Vec<u8>]>, Refused> {
         let (argv, mut stored) = (args.iter().map(Vec::as_slice), Cow::from(args));
         if self.run.database != 0 {
@@ -227,7 +229,8 @@ impl Host<'_> {
         let may_overdraw = self.run.has_written || self.run.flags.has_shebang;
         if !op.is_read() {
             self.free_garbage();
-            // The command's own check sees only the references to these.
+            // Check the size of large values here, because the command's own check sees only their
+            // references.
             let large =
                 args.clone().map(<[u8]>::len).filter(|len| BULK_BYTES_MAX < *len).sum::<usize>() as u64;
             if level::METERING <= self.state.level
@@ -262,9 +265,10 @@ impl Host<'_> {
             return Err(self.stop(if writes_remain { LOCKED_AFTER_WRITES } else { STUCK }));
         }
         self.state.local.statistics.observer.iter().for_each(|observer| observer.note_call(op, argv));
-        // As in a staged command, the references among the values are genuine.
+        // Run it like an uploaded command, so that the references to large values among its arguments are
+        // accepted.
         self.state.entry.staged = Some(0);
-        // Each call has replies of its own.
+        // Each call gets the full reply space.
         let reserve = std::mem::replace(&mut self.state.entry.reserve, Reserve::WHOLE);
         let execute = self.run.execute;
         with_overdraft(self.state, may_overdraw, |state| {
@@ -274,7 +278,8 @@ impl Host<'_> {
         Ok(())
     }
 
-    /// Not right after a command, because its reply can refer to the chunks of a value that it has removed.
+    /// Frees unreferenced pages and chunks. It runs before a write and not right after one, because a reply
+    /// can refer to the chunks of a value that its command has removed.
     fn free_garbage(&mut self) {
         if level::METERING <= self.state.level && ORPHAN_BYTES_MAX < self.state.table.pages().orphan_bytes() {
             pages::step(&mut self.state.table);

@@ -6,11 +6,11 @@ use crate::commands::types::json::Json;
 use mlua::{Lua, Table, Value};
 
 pub(super) const DEPTH_MAX: usize = 127;
-/// Converting one value.
+/// The steps that converting one value costs.
 pub(super) const VALUE_STEPS: u64 = 16;
 
 pub(super) enum Failure {
-    /// The script can catch this.
+    /// An error that the script can catch.
     Invalid(String),
     Fatal(mlua::Error),
 }
@@ -38,7 +38,7 @@ pub(super) fn decode(lua: &Lua, budget: &Budget, text: &[u8]) -> Result<Value, F
     Ok(to_lua(lua, budget, &json)?)
 }
 
-/// A lower bound of the values in a JSON text, and at least half of them.
+/// A lower bound of the number of values in a JSON text. It is at least half of the true number.
 fn values_min(text: &[u8]) -> u64 {
     let (mut commas, mut containers, mut is_in_string, mut bytes) = (0, 0, false, text.iter());
     while let Some(byte) = bytes.next() {

@@ -12,11 +12,12 @@ use quorate_resp::blob::Window;
 use quorate_resp::read::{self, Item, Kind};
 use quorate_resp::reply::Version;
 
-/// Tables within each other in a script's result.
+/// The deepest nesting of tables in a script's result.
 const DEPTH_MAX: usize = 100;
-/// Aggregates within each other in a command's reply. No command comes near it.
+/// The deepest nesting of aggregates in a command's reply. No command comes near it.
 const REPLY_DEPTH_MAX: usize = 256;
-/// Reading an element of a result, and looking for the tags of one of its tables.
+/// The steps for reading an element of a result. `TABLE_STEPS` is for looking up the special fields of a
+/// table, such as `err` and `ok`.
 const ELEMENT_STEPS: usize = 4;
 const TABLE_STEPS: usize = 24;
 
@@ -38,7 +39,7 @@ pub(super) fn tagged(lua: &Lua, tag: &str, value: impl IntoLua) -> mlua::Result<
 }
 
 impl Decoder<'_> {
-    /// Takes a value that is nested in `depth` aggregates.
+    /// Reads a value that is nested in `depth` aggregates.
     pub fn value(&mut self, depth: usize) -> mlua::Result<Value> {
         let lua = self.lua;
         let Item { kind, bytes, children } = read::item(&mut self.rest).ok_or_else(malformed)?;
@@ -95,7 +96,8 @@ impl Decoder<'_> {
     }
 }
 
-/// Writes a script's result. With a meter, a replica that owes no reply traverses it too, because the steps count against the entry.
+/// Writes a script's result. From feature level 4 on, a replica that does not answer the client traverses the
+/// result too, because the steps count against the entry.
 pub(super) fn encode(
     lua: &Lua,
     budget: &Budget,
@@ -129,12 +131,14 @@ struct Encoder<'a, 'r> {
     lua: &'a Lua,
     budget: &'a Budget,
     reply: &'a mut Reply<'r>,
-    /// The script's version (`redis.setresp`).
+    /// The RESP version that the script has selected (`redis.setresp`).
     version: Version,
     is_read: bool,
-    /// Each is made once, because `mlua` leaves garbage beyond the memory limit whenever it makes a string.
+    /// The Lua strings of special field names such as `err`. Each is created once, because `mlua` leaves
+    /// garbage beyond the memory limit whenever it creates a string.
     tags: Vec<(&'static str, LuaString)>,
-    /// Without a meter: the addresses of the maps and sets so far, of which only equality matters, and an estimate for the repeated ones.
+    /// Below feature level 4, the addresses of the maps and sets seen so far. They are only compared for
+    /// equality. `repeat_steps` estimates the cost of the repeated ones.
     traversed: SortedSet<usize>,
     repeat_steps: u64,
 }
@@ -144,7 +148,8 @@ pub(super) fn unreadable(_: mlua::Error) -> CommandError {
 }
 
 impl Encoder<'_, '_> {
-    /// Tables that share their elements can stand for an enormous result. The budget ends it, or else the limit of the reply.
+    /// Writes one value. Tables that share their elements can expand to an enormous result, so the step
+    /// budget or the size limit of the reply ends the traversal.
     fn value(&mut self, value: &Value, depth: usize) -> Outcome {
         match value {
             Value::String(text) => {

@@ -1,11 +1,13 @@
-//! [`Interpreter`]: a Lua state with the sandbox and one compiled script. Every run finds it as if it were new.
+//! [`Interpreter`]: a Lua state with the sandbox and one compiled script. It is reset after each run, so every run finds it as if it were new. A *blank* interpreter has the sandbox but no script yet.
 //!
-//! At feature level 3, `unpack` returns at most 7,997 values instead of 7,999. `pairs` has another order there in a table with keys of 32
-//! bytes or more, and in a large table from which keys were removed.
+//! Known differences from Redis:
 //!
-//! An error about the arguments of a library function can name a line of `sandbox` instead of a line of the script.
-//!
-//! `^`, `math.exp`, `math.sin` and the like do not use the host's C library.
+//! - At feature level 3, `unpack` returns at most 7,997 values instead of 7,999. At that level, `pairs` also
+//!   has another order in a table with keys of 32 bytes or more, and in a large table from which keys were
+//!   removed.
+//! - An error about the arguments of a library function can name a line of `sandbox` instead of a line of the
+//!   script.
+//! - `^`, `math.exp`, `math.sin` and the like do not use the host's C library.
 
 use super::budget::{self, Budget, MEMORY_BYTES_MAX, STEPS_MAX, out_of_memory};
 use super::calls::Host;
@@ -26,10 +28,11 @@ use quorate_resp::blob::is_reference;
 
 /// An error that a script raises is cut after this many characters.
 const ERROR_CHARS_MAX: usize = 4096;
-/// A blank interpreter has room for so many strings of a script. Changing it needs a new feature level.
+/// The string table of a blank interpreter has space for this many strings of a script. Changing it needs a
+/// new feature level.
 const SCRIPT_STRINGS: u32 = 1024;
 
-/// A state loads no bytecode but this, and what `Bytecode::of` has compiled.
+/// Compiles `sandbox.lua`. A Lua state loads no other bytecode than this and the output of `Bytecode::of`.
 fn compile_sandbox() -> Vec<u8> {
     let lua = Lua::new_with(StdLib::NONE, LuaOptions::new()).expect("a Lua state without libraries");
     lua.load(include_str!("sandbox.lua"))
@@ -39,7 +42,7 @@ fn compile_sandbox() -> Vec<u8> {
         .dump(false)
 }
 
-/// Refuses bytecode.
+/// Compiles a script's source text. It refuses bytecode.
 pub(super) fn compile(lua: &Lua, budget: &Budget, code: &[u8]) -> Result<Function, CommandError> {
     budget.start_meter();
     let compiled = lua.load(code).set_name(CHUNK_NAME).set_mode(ChunkMode::Text).into_function();
@@ -58,7 +61,7 @@ pub(super) fn compile(lua: &Lua, budget: &Budget, code: &[u8]) -> Result<Functio
 /// A compiled script, which any interpreter can load.
 pub(super) struct Bytecode {
     pub bytes: Vec<u8>,
-    /// What compiling has cost. Every run pays that, because another replica may have to compile.
+    /// The steps that compiling has cost. Every run pays them, because another replica may have to compile.
     pub steps: u64,
     pub has_libraries: bool,
 }
@@ -74,12 +77,13 @@ impl Bytecode {
 
 pub(super) struct Interpreter {
     lua: Lua,
-    /// `None` while it is blank.
+    /// The loaded script, or `None` while the interpreter is blank.
     chunk: Option<Function>,
     main: Function,
-    /// Below feature level 4 the memory of a run depends on the number of handles, so the sandbox and its arguments keep theirs.
+    /// Keeps the `mlua` handles of the sandbox and its arguments alive, because below feature level 4 the
+    /// memory of a run depends on the number of handles.
     _handles: (Function, MultiValue),
-    /// What compiling its script has cost.
+    /// The steps that compiling the script has cost.
     pub steps: u64,
     /// `None` below feature level 4, because taking one changes the memory that a script pays for.
     restore_point: Option<RestorePoint>,
@@ -93,7 +97,8 @@ fn new_state() -> Lua {
 }
 
 impl Interpreter {
-    /// Below feature level 5, a script is compiled before the sandbox is made, and the memory and steps of its runs depend on that.
+    /// Creates an interpreter by compiling the script first and then adding the sandbox. Below feature level
+    /// 5, the memory and steps of a script's runs depend on this order.
     pub fn compiling(
         state: &mut State,
         budget: &Budget,
@@ -126,7 +131,8 @@ impl Interpreter {
             libraries::add(&lua).expect("there is no memory limit yet");
         }
         let restore_point = budget.is_metered().then(|| {
-            // A run that adds these could resize the table.
+            // Create these globals now, because a run that adds them could resize the table, which cannot be
+            // undone.
             ["KEYS", "ARGV"].into_iter().try_for_each(|name| lua.globals().raw_set(name, false)).ok()?;
             RestorePoint::take(&lua, if chunk.is_none() { SCRIPT_STRINGS } else { 0 })
         });
@@ -140,7 +146,8 @@ impl Interpreter {
         }
     }
 
-    /// Loads a script into a blank interpreter. If it `stays`, `reset` keeps it. The run is the same either way.
+    /// Loads a script into a blank interpreter. With `stays`, `reset` keeps the script. The run is the same
+    /// either way.
     ///
     /// A `Budget` must exist, because it decides how Lua hashes the script's strings.
     pub fn load(&mut self, code: &Bytecode, stays: bool) -> Result<(), CommandError> {
@@ -158,7 +165,8 @@ impl Interpreter {
         self.lua.used_memory()
     }
 
-    /// Undoes the last run, and the `load` of a script unless it `stays`. Returns whether the interpreter can be used again.
+    /// Undoes the last run, and also the `load` of the script unless `stays` is set. Returns whether the
+    /// interpreter can be used again.
     pub fn reset(&mut self, stays: bool) -> bool {
         self.chunk.take_if(|_| !stays);
         self.restore_point.as_ref().is_some_and(RestorePoint::restore)
@@ -175,7 +183,8 @@ impl Interpreter {
     ) -> Outcome {
         let (lua, chunk) = (&self.lua, self.chunk.as_ref().expect("a script is loaded"));
         let ended: mlua::Result<(bool, Value)> = budget.start(lua).and_then(|()| {
-            // Under a limit, `mlua` makes a protected call for each step. The arguments of an ordinary entry cannot reach it.
+            // Lift the memory limit for speed, because with one `mlua` makes a protected call for each
+            // operation. The arguments of an ordinary entry cannot reach the limit.
             if level::CAPACITY <= host.state.level && !args.clone().any(is_reference) {
                 lua.set_memory_limit(0)?;
             }
@@ -210,7 +219,7 @@ impl Interpreter {
 
 fn stopped(limit: &str, host: &Host<'_>, sha: &str) -> CommandError {
     let effect = match host.run.has_written {
-        // It goes on in another partition, and nobody gets this reply.
+        // The script goes on in another partition, and no client gets this reply.
         _ if host.is_suspended() => return CommandError::Syntax,
         _ if host.state.entry.atomic.is_active => "",
         true => "; its earlier writes remain",

@@ -4,7 +4,8 @@ use super::natives::{NATIVE_STEPS, catchable, native};
 use super::{msgpack, structs};
 use mlua::{Lua, LuaString, Table};
 
-/// Only a script that names one of them gets them, so others start no slower.
+/// Whether the script's text mentions one of the libraries. Only such a script gets them, so that other
+/// scripts start no slower.
 pub(super) fn are_named(script: &[u8]) -> bool {
     ["bit", "cmsgpack", "struct"].iter().any(|name| memchr::memmem::find(script, name.as_bytes()).is_some())
 }

@@ -1,4 +1,5 @@
-//! Scripts in a full store, and the chunks that an entry abandons.
+//! Tests of scripts in a full store, and of freeing the chunks of large values that an entry creates and then
+//! replaces.
 
 use super::sha1;
 use super::tests::{NOW, batch};
@@ -40,14 +41,14 @@ fn with_quota(body: Vec<u8>) -> Vec<u8> {
     [encode(Op::Scope, &[&encode_list(&argv("u ~* +@all memory=1048576"))]), body].concat()
 }
 
-/// The last reply.
+/// Applies a batch, and returns its last reply.
 fn apply(store: &mut Store, memory_mib_max: u32, body: Vec<u8>) -> String {
     let replies = apply_batch(store, NOW, memory_mib_max, body);
     let start = replies.ends.iter().nth_back(1).map_or(0, |end| *end as usize);
     render(&replies.bytes[start..]).unwrap().0.trim_matches(['[', ']']).to_string()
 }
 
-/// It holds a little more than 1 MiB.
+/// A store that holds a little more than 1 MiB.
 fn full_store(level: u64) -> Store {
     let mut store = store_at(level);
     let commands = batch(&[
@@ -106,7 +107,8 @@ fn scratch_commands(count: usize) -> Vec<u8> {
     batch(&[&["DEL", "s"], &["SETRANGE", "s", "1100000", "x"]]).repeat(count)
 }
 
-/// Runs a command without the collection at the end of its entry. Returns the bytes of the retired chunks, and of the held ones among them.
+/// Runs a command without the garbage collection at the end of its entry. Returns the bytes of the chunks
+/// that no value uses any more, and of those among them that are still kept for readers.
 fn abandoned(level: u64, body: &[u8]) -> (u64, u64) {
     let mut state = Keyspace::new(OPTIONS).state;
     state.level = level;
@@ -124,7 +126,8 @@ fn abandoned_chunks_are_packed_or_collected_within_the_entry() {
     }
 }
 
-/// The digests are those of a store that never packs. The loop abandons more than holds may keep.
+/// The expected digests are those of a store that never packs unused chunks. The loop leaves more unused
+/// chunks than may be kept for readers.
 #[test]
 fn packing_leaves_the_same_state() {
     let digests = [scratch_loop(6500), scratch_commands(300)].map(|body| {

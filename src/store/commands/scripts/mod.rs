@@ -1,13 +1,17 @@
-//! Lua scripts: `EVAL`, `EVALSHA`, their `_RO` forms, and `SCRIPT`. Every replica runs a script within the entry that carries it.
+//! Lua scripts: `EVAL`, `EVALSHA`, their `_RO` forms, and `SCRIPT`. Every replica runs a script within the
+//! entry that carries it.
 //!
 //! - `cache`: the loaded scripts, which are replicated. `source`: checks and rewrites a script's text.
-//! - `interpreter`: a script in a Lua state that `sandbox.lua` and `natives` prepare. `pool`: keeps those between runs.
-//! - `budget`: the limits of a run. `memory`: the rules of a full store.
-//! - `calls`: `redis.call`. `convert`: between replies and Lua values. `cjson`, `pattern`: library functions that count their work.
+//! - `interpreter`: a script in a Lua state that `sandbox.lua` and `natives` prepare. `pool`: keeps
+//!   interpreters between runs.
+//! - `budget`: the limits of a run, in steps and memory. `memory`: what a script may do in a full store.
+//! - `calls`: `redis.call`. `convert`: converts between replies and Lua values. `cjson`, `pattern`: library
+//!   functions that count their work.
 //! - `libraries`: `bit`, with `msgpack` for `cmsgpack` and `structs` for `struct`.
 //!
-//! What a script can observe, and the point at which a budget ends it, are functions of the log. So any change to the sandbox, to a
-//! price in `budget` or `quorate_lua`, or to the version of Lua or `mlua` can split a group of mixed releases, and needs a new feature level.
+//! What a script can observe, and the point at which its budget ends it, depend only on the log. So any
+//! change to the sandbox, to a price in `budget` or `quorate_lua`, or to the version of Lua or `mlua` can
+//! make replicas of different releases diverge, and needs a new feature level.
 
 mod budget;
 pub(crate) mod cache;
@@ -121,7 +125,8 @@ fn eval(
         account(state, op, compile_steps, reply);
         return Err(state.out_of_memory());
     }
-    // Replicas that owe no reply skip reads, so a read must not advance what writes depend on.
+    // Replicas that do not answer the client skip reads, so a read must not advance the random generator of
+    // writes.
     let seed = if op.is_read() { state.entry.prng.next_u64() } else { state.entry.write_prng.next_u64() };
     let lease = {
         let budget = Budget::new(state.level, START_STEPS + compile_steps);
@@ -204,7 +209,7 @@ fn find(
     }
     let source = check(state, op, script, reply)?;
     if op == Op::Eval {
-        // As in Redis, a script stays loaded whatever becomes of its run.
+        // As in Redis, a script stays loaded even if its run fails or is undone.
         let savepoints = state.table.pause_undo();
         let _is_only_a_cache =
             memory::with_overdraft(state, true, |state| cache::put(state, &sha, script, false));
@@ -213,7 +218,7 @@ fn find(
     Script::get(state.level, &sha, script, Some(source)).map(|script| (sha, script))
 }
 
-/// Like `find`, and prepares the replay.
+/// Like `find`, for a script that spans partitions. It also prepares the `Replay`.
 #[cold]
 fn find_across_partitions<'a>(
     state: &mut State,

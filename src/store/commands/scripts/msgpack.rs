@@ -1,4 +1,4 @@
-//! `cmsgpack`: between Lua values and MessagePack.
+//! `cmsgpack`: converts between Lua values and MessagePack.
 
 use super::budget::{Budget, MEMORY_BYTES_MAX, STEP_BYTES, out_of_memory};
 use super::cjson::{DEPTH_MAX, Failure, VALUE_STEPS};
@@ -23,7 +23,7 @@ pub(super) fn pack(lua: &Lua, budget: &Budget, values: &Table, count: usize) -> 
     Ok(Value::String(new_string(lua, budget, out.as_slice())?))
 }
 
-/// Writing to a `ByteBuf` cannot fail.
+/// Encodes one value. The encoder's results are ignored, because writing to a `ByteBuf` cannot fail.
 fn write(lua: &Lua, budget: &Budget, out: &mut ByteBuf, value: &Value, depth: usize) -> mlua::Result<()> {
     budget.charge(lua, VALUE_STEPS)?;
     match (value, as_number(value)) {
@@ -64,7 +64,8 @@ fn write(lua: &Lua, budget: &Budget, out: &mut ByteBuf, value: &Value, depth: us
     if out.as_slice().len() <= MEMORY_BYTES_MAX { Ok(()) } else { Err(out_of_memory()) }
 }
 
-/// A table of up to `limit` values, with their number as `n`, and at 0 the offset of the rest or -1.
+/// Decodes up to `limit` values into a table. Its field `n` is their number, and index 0 has the offset of
+/// the remaining bytes, or -1.
 pub(super) fn unpack(
     lua: &Lua,
     budget: &Budget,

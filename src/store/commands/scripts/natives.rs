@@ -1,7 +1,9 @@
-//! The native functions of `sandbox.lua`. They outlive a run, so they reach its budget and its store through the thread.
+//! The Rust functions that `sandbox.lua` calls. They outlive a run, so they reach the run's budget and store
+//! through thread-local variables.
 //!
-//! An `Err` from a native function or from the hook reaches Lua as a userdata, which the sandbox lets no script catch. So an error that a
-//! script may handle is returned as a value, and the sandbox checks the types of all arguments.
+//! An `Err` from a native function or from the hook reaches Lua as a userdata, which the sandbox lets no
+//! script catch. So an error that a script may handle is returned as a value, and the sandbox checks the
+//! types of all arguments.
 
 use super::budget::{Budget, HOOK_INSTRUCTIONS, MEMORY_BYTES_MAX, STEP_BYTES, out_of_memory};
 use super::calls::Host;
@@ -16,9 +18,9 @@ use quorate_resp::reply::{Version, double_text};
 use scoped_tls_hkt::{ReborrowMut, scoped_thread_local};
 
 pub(super) const CHUNK_NAME: &str = "@user_script";
-/// Entering a native function.
+/// The steps that calling a native function costs.
 pub(super) const NATIVE_STEPS: u64 = 32;
-/// The values that a library function of Lua can return.
+/// The most values that a library function of Lua can return.
 const VALUES_MAX: usize = 8000;
 
 scoped_thread_local!(static BUDGET: Budget);
@@ -53,11 +55,12 @@ pub(super) fn native<A: FromLuaMulti, R: IntoLuaMulti>(
     lua.create_function(move |lua, arguments| BUDGET.with(|budget| body(lua, budget, arguments)))
 }
 
-/// The arguments of `sandbox.lua`, in its order.
+/// Creates the native functions, in the order in which `sandbox.lua` takes them as arguments.
 pub(super) fn all(lua: &Lua) -> mlua::Result<MultiValue> {
     let charge = native(lua, |lua, budget, (steps, text): (f64, Option<LuaString>)| {
         match text {
-            // The sandbox has estimated the work on a string or of a traversal, which the meter counts.
+            // Ignore the sandbox's estimate of the work on a string or of a traversal, because the meter
+            // counts that work.
             Some(_) if budget.is_metered() => return budget.charge(lua, NATIVE_STEPS),
             Some(text) => budget.note_string(&text.as_bytes()),
             // The steps are for values or table slots, which one instruction can copy again.
@@ -118,7 +121,7 @@ pub(super) fn all(lua: &Lua) -> mlua::Result<MultiValue> {
         .into_lua_multi(lua)
 }
 
-/// The functions whose last digit differs between C libraries.
+/// Computes with `libm` the math functions whose last digit differs between C libraries.
 fn elementary(name: &[u8], x: f64, y: f64) -> f64 {
     let result = match name {
         b"acos" => libm::acos(x),
@@ -136,7 +139,8 @@ fn elementary(name: &[u8], x: f64, y: f64) -> f64 {
         b"atan2" => libm::atan2(x, y),
         _ => libm::pow(x, y),
     };
-    // The sign of a new NaN depends on the processor, and a script can print it. This is that of x86-64.
+    // The sign of a new NaN depends on the processor, and a script can print it. Always use the sign of
+    // x86-64.
     if result.is_nan() && !x.is_nan() && !y.is_nan() { f64::from_bits(0xfff8 << 48) } else { result }
 }
 
@@ -146,7 +150,7 @@ pub(super) fn new_string(lua: &Lua, budget: &Budget, bytes: &[u8]) -> mlua::Resu
     lua.create_string(bytes)
 }
 
-/// `true` and a value, or `false` and a message.
+/// Converts a result to Lua's convention: `true` and a value, or `false` and a message.
 pub(super) fn catchable(lua: &Lua, result: Result<Value, cjson::Failure>) -> mlua::Result<MultiValue> {
     match result {
         Ok(value) => (true, value).into_lua_multi(lua),
@@ -155,7 +159,8 @@ pub(super) fn catchable(lua: &Lua, result: Result<Value, cjson::Failure>) -> mlu
     }
 }
 
-/// The words come in a table, because `mlua` can refer to only a few thousand values at once.
+/// Implements `redis.call`. The arguments come in a table, because `mlua` can refer to only a few thousand
+/// values at once.
 fn call(lua: &Lua, budget: &Budget, host: &mut Host<'_>, table: &Table, count: usize) -> mlua::Result<Value> {
     let (mut words, mut bytes) = (Vec::new(), 0);
     for index in 1..=count {
@@ -180,7 +185,7 @@ fn call(lua: &Lua, budget: &Budget, host: &mut Host<'_>, table: &Table, count: u
         words.push(word);
     }
     let (reply, steps) = host.call(&words);
-    // No `pcall` catches the end of the budget.
+    // A limit has stopped the script. End it through its budget, which no `pcall` can catch.
     if host.state.entry.atomic.stop.is_some() {
         budget.end();
     }
@@ -188,7 +193,8 @@ fn call(lua: &Lua, budget: &Budget, host: &mut Host<'_>, table: &Table, count: u
     Decoder { lua, budget, records: &host.state.table, rest: &reply }.value(0)
 }
 
-/// The first and last position of a match and its captures, nothing, or `false` and a message.
+/// Searches for a pattern. Returns the first and last position of the match and its captures, or nil, or
+/// `false` and a message.
 fn find(
     lua: &Lua,
     budget: &Budget,
@@ -223,7 +229,8 @@ fn find(
     Ok(values)
 }
 
-/// `table.concat`: the string, or nothing and the index of an element that is not a string. Lua's own makes much garbage.
+/// `table.concat`. Returns the string, or nil and the index of an element that is not a string. It replaces
+/// Lua's version, which makes much garbage.
 fn join(
     lua: &Lua,
     budget: &Budget,

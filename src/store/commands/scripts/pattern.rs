@@ -4,7 +4,7 @@ use super::budget::STEP_BYTES;
 use std::ops::Range;
 
 const CAPTURES_MAX: usize = 32;
-/// Captures and repeated items that are open at once.
+/// The most captures and repeated items that may be open at once.
 const DEPTH_MAX: usize = 200;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -17,7 +17,7 @@ pub(super) enum Capture {
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Failure {
-    /// Lua's message.
+    /// An invalid pattern, with Lua's message.
     Pattern(&'static str),
     OutOfSteps,
 }
@@ -67,7 +67,7 @@ impl<'a> Matcher<'a> {
                 .first()
                 .map_or(Some(0), |first| self.text[from..].iter().position(|byte| byte == first));
             let start = skipped.map_or(self.text.len() + 1, |skipped| from + skipped);
-            // Each eighth position that is skipped is a step.
+            // Skipping eight positions costs one step.
             self.spend(start.div_ceil(8) - from.div_ceil(8))?;
             if skipped.is_none() {
                 return Ok(None);

@@ -1,8 +1,11 @@
-//! The compiled scripts and the interpreters that a thread keeps for later runs. No result depends on them, so all groups share them.
+//! The compiled scripts and the interpreters that a thread keeps for later runs. No result depends on them,
+//! so all groups share them.
 //!
-//! An interpreter is large, so only about a hundred scripts have one of their own. From feature level 5 on, the others are kept as
-//! bytecode, which a blank interpreter loads for one run. Whatever a run has changed in its interpreter is undone, so neither a result nor a
-//! budget depends on earlier runs. A run that makes more than about 500 strings or 4 MiB of objects uses its interpreter up.
+//! An interpreter is large, so only about a hundred scripts have one of their own. From feature level 5 on,
+//! the others are kept as bytecode, which a *blank* interpreter (one without a script) loads for one run. All
+//! changes that a run makes to its interpreter are undone, so neither a result nor a budget depends on
+//! earlier runs. If a run makes more than about 500 strings or 4 MiB of objects, they cannot be undone, and
+//! its interpreter is discarded.
 
 use super::budget::Budget;
 use super::interpreter::{Bytecode, Interpreter};
@@ -17,8 +20,8 @@ use std::rc::Rc;
 const INTERPRETER_BYTES_MAX: usize = 16 * MIB;
 /// Enough for all scripts that a group can load.
 const COMPILED_BYTES_MAX: usize = 32 * MIB;
-/// In a full pool, so many runs use a blank interpreter before one script replaces the least recently used. Otherwise, scripts in rotation
-/// would all replace each other.
+/// In a full pool, one in this many runs in a blank interpreter gives its script an interpreter of its own,
+/// replacing the least recently used. Otherwise, scripts in rotation would all replace each other.
 const RUNS_PER_REPLACEMENT: u32 = 128;
 
 thread_local! {
@@ -47,7 +50,8 @@ pub(super) struct Script {
 }
 
 impl Script {
-    /// Finds it in the pool, or makes it from its `source`, if the caller has that.
+    /// Finds the script in the pool, or adds it. The caller passes `source` if it has already checked the
+    /// text.
     pub fn get(
         level: u64,
         sha: &str,
@@ -65,7 +69,7 @@ impl Script {
         Ok(script)
     }
 
-    /// An estimate, which includes its bytecode.
+    /// An estimate of the script's memory, including its bytecode.
     fn bytes(&self) -> usize {
         1024 + self.text.len() + 4 * self.source.text.len()
     }
@@ -80,7 +84,8 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// `budget` pays for compiling, if that is needed.
+    /// Takes an interpreter for the script from the pool, or creates one. `budget` pays for compiling, if
+    /// that is needed.
     pub fn take(state: &mut State, budget: &Budget, script: Rc<Script>) -> Result<Lease, CommandError> {
         if let Some(interpreter) = POOL.with_borrow_mut(|pool| pool.take_owned(&script)) {
             return Ok(Lease { interpreter, script, stays: true });
@@ -96,7 +101,8 @@ impl Lease {
                 (script.bytecode.get_or_init(|| code), true)
             }
         };
-        // A script whose text has data in it never runs again.
+        // A script gets no interpreter of its own on its first run, because one whose text has data in it
+        // never runs again.
         let (blank, stays) = POOL.with_borrow_mut(|pool| {
             (pool.blank[usize::from(code.has_libraries)].take(), !is_new && pool.admits())
         });
@@ -124,7 +130,7 @@ impl Pool {
     fn add_script(&mut self, sha: &str, script: Rc<Script>) {
         self.script_bytes += script.bytes();
         while COMPILED_BYTES_MAX < self.script_bytes {
-            // The neighbour of a hash is a random choice, which no order of runs defeats.
+            // Evict the script with the next hash. That is a random choice, so no order of runs defeats it.
             let next = self.scripts.range(sha.to_string()..).next().or(self.scripts.first_key_value());
             let Some(victim) = next.map(|(sha, _)| sha.clone()) else { break };
             self.script_bytes -= self.scripts.remove(&victim).map_or(0, |old| old.bytes());
@@ -146,7 +152,7 @@ impl Pool {
     }
 
     fn add_owned(&mut self, script: Rc<Script>, interpreter: Box<Interpreter>) {
-        // The checkpoint is smaller than its state.
+        // Twice the state's size covers its restore point, which is smaller than the state.
         let bytes = 2 * interpreter.bytes() + script.bytes();
         while self
             .owned

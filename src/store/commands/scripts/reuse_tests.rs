@@ -1,4 +1,4 @@
-//! A run in a reused interpreter equals one in a new interpreter, as after a restart.
+//! Tests that a script's run in a reused interpreter equals its run in a new one, as after a restart.
 
 use super::pool;
 use super::tests::ask;
@@ -6,7 +6,7 @@ use crate::tests::support::{keyspace, store_at};
 use quorate_core::base::level::{CAPACITY, METERING};
 use std::rc::Rc;
 
-/// Each leaves traces in the state. The flag says whether they can be undone.
+/// Scripts that leave traces in the Lua state. The flag says whether those can be undone.
 const TRACES: [(&str, bool); 17] = [
     ("return redis.call('ECHO', ARGV[1])", true),
     ("string.len, redis.call, math.pi = {}, nil, 'three' .. 1", true),
@@ -30,7 +30,8 @@ const TRACES: [(&str, bool); 17] = [
     ("local s = ('x'):rep(1e9)", false),
 ];
 
-/// Returns what it sees. It also grows the stack, and makes enough garbage for a collection.
+/// A script that returns the state that it can observe. It also grows the stack, and makes enough garbage for
+/// a collection.
 const PROBE: &str = "
     local seen = {tostring({}), tostring(rawget(_G, 'kept')), ('ab'):len(), math.pi, math.abs(-1), tostring(math.none)}
     for name in next, math do seen[#seen + 1] = name end
@@ -57,7 +58,8 @@ fn no_result_and_no_count_of_steps_depends_on_earlier_runs() {
             let first = run(case);
             let (owned, blank) = pool::clear();
             assert_eq!(owned + blank, usize::from(is_undone), "{code}");
-            // At level 5 these use a new interpreter, a blank one that was used, and the script's own.
+            // At level 5, the three runs use a new interpreter, a reused blank one, and one dedicated to the
+            // script.
             assert_eq!([(); 3].map(|()| run(case)), [(); 3].map(|()| first.clone()), "{code}");
             assert_eq!(run("probe"), expected, "{code}");
         }

@@ -23,14 +23,14 @@ const BASE: &str = " __quorate_base(";
 const OPENING: &[u8] = b"local __quorate_key, __quorate_text, __quorate_base = ...; return function(...) ";
 
 pub(super) struct Source {
-    /// A chunk that takes `KEY`, `TEXT` and `BASE`, and returns the script as a function.
+    /// A Lua chunk that takes `KEY`, `TEXT` and `BASE`, and returns the script as a function.
     pub text: Vec<u8>,
     pub flags: Flags,
-    /// An upper bound of the length of its string constants.
+    /// An upper bound of the length of the script's string constants.
     pub longest_token: usize,
 }
 
-/// What a first line such as `#!lua flags=no-writes,allow-oom` says.
+/// The flags of a first line such as `#!lua flags=no-writes,allow-oom`.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Flags {
     pub has_shebang: bool,
@@ -43,7 +43,7 @@ pub(super) fn compile_error(cause: &str) -> CommandError {
 }
 
 impl Source {
-    /// Fails unless the script compiles.
+    /// Checks that the script compiles, and rewrites it.
     pub fn check(script: &[u8], budget: &Budget) -> Result<Source, CommandError> {
         if SCRIPT_BYTES_MAX < script.len() {
             return Err(CommandError::limit(format!(
@@ -59,12 +59,12 @@ impl Source {
         Ok(source)
     }
 
-    /// For a script that has passed `check`.
+    /// Rewrites a script that has passed `check` before.
     pub fn of_checked(script: &[u8]) -> Result<Source, CommandError> {
         let (code, flags) = shebang(script)?;
         let mut rewriter = Rewriter { code, tokens: tokens(code)?, at: 0, insertions: Vec::new() };
         rewriter.block();
-        // `BASE` is the innermost call at its position.
+        // Among the calls inserted at one position, `BASE` must be the innermost.
         rewriter.insertions.arrange_by_key(|(at, insertion)| (*at, *insertion == BASE));
         let (mut text, mut copied) = (OPENING.to_vec(), 0);
         for (at, insertion) in rewriter.insertions {
@@ -178,7 +178,7 @@ enum Role {
     /// A binary operator that binds tighter than `..`.
     Arithmetic,
     Concat,
-    /// A binary operator that binds less tightly.
+    /// A binary operator that binds less tightly than `..`.
     Logical,
     Function,
     /// `.` or `:`
@@ -231,7 +231,7 @@ impl Rewriter<'_> {
     fn peek(&self) -> Role {
         role(self.token(self.at))
     }
-    /// Passes these tokens to a function.
+    /// Wraps these tokens in a function call.
     fn wrap(&mut self, tokens: Range<usize>, call: &'static str) {
         // A parenthesis after a whole expression begins a statement, and must not become a call of the result.
         let closing = if self.token(tokens.end) == b"(" { ");" } else { ")" };
@@ -240,7 +240,7 @@ impl Rewriter<'_> {
         }
     }
 
-    /// Goes to the token after the next closer at this depth.
+    /// Advances past the next closing token at this depth.
     fn block(&mut self) {
         loop {
             match self.peek() {
@@ -299,7 +299,8 @@ impl Rewriter<'_> {
         matches!(self.token(self.at), [b'<' | b'>', ..])
             && !self.token(self.at + 1).first().is_some_and(u8::is_ascii_digit)
     }
-    /// A tail call would take the script's line out of the error message.
+    /// Whether the expression is `return redis.call(...)`. It gets parentheses, because a tail call would
+    /// remove the script's line from an error message.
     fn is_returned_call(&self, first: usize) -> bool {
         0 < first
             && ["return", "redis", ".", "call"]

@@ -1,4 +1,5 @@
-//! `struct`: between Lua values and C's layouts, with the sizes and the byte order of x86-64 on every processor.
+//! The Lua library `struct`: converts between Lua values and C's layouts, with the sizes and the byte order
+//! of x86-64 on every processor.
 
 use super::budget::{Budget, MEMORY_BYTES_MAX, STEP_BYTES, out_of_memory};
 use super::cjson::{Failure, VALUE_STEPS};
@@ -9,7 +10,7 @@ use mlua::{Lua, Table, Value};
 const INTEGER_BYTES_MAX: usize = 32;
 const TOO_SHORT: &str = "bad argument #2 to 'unpack' (data string too short)";
 
-/// A format that is being read.
+/// A format string that is being read.
 struct Layout<'a> {
     rest: &'a [u8],
     is_big_endian: bool,
@@ -123,7 +124,7 @@ pub(super) fn pack(lua: &Lua, budget: &Budget, format: &[u8], values: &Table) ->
     Ok(Value::String(new_string(lua, budget, &out)?))
 }
 
-/// A table of the values, and then the position after them. Positions count from 1.
+/// Returns a table of the values, followed by the position after them. Positions count from 1.
 pub(super) fn unpack(
     lua: &Lua,
     budget: &Budget,

@@ -1,4 +1,5 @@
-//! The sandbox, the budgets, and equal results on all replicas. `transcripts/scripts.txt` has the replies of Redis.
+//! Tests of the script sandbox, of the budgets, and of equal results on all replicas.
+//! `transcripts/scripts.txt` has the replies of Redis.
 
 use super::cache::SCRIPTS_MAX;
 use super::sha1;
@@ -174,13 +175,13 @@ fn the_budgets_end_a_script_at_a_fixed_point() {
     );
 }
 
-/// Each of these needs far fewer instructions than the budget has steps.
+/// Each of these scripts needs far fewer instructions than the budget has steps.
 #[test]
 fn the_work_within_an_instruction_counts() {
     let emptied = "local t = {} for i = 1, 1e5 do t[i] = 1 end for i = 1, 1e5 do t[i] = nil end";
     for script in [
         "local t = {} for i = 1, 3e4 do t[2^52 + i * (2^32 - 1)] = 1 end",
-        // These collide only after the last rehash.
+        // These keys collide only after the last rehash.
         "local t = {} for i = 1, 32769 do t[2^52 + i * 65535] = 1 end",
         "local t = {a = 1, b = 1, c = 1} for i = 1, 2^17 do t[i] = 1 end for i = 1, 1e5 do t[-i] = 1 t[-i] = nil end",
         &format!("{emptied} for i = 1, 1e4 do cjson.encode(t) end"),
@@ -280,7 +281,7 @@ fn a_result_counts_against_the_entry_also_where_no_reply_is_owed() {
     for replies in [Some(&mut Replies::default()), None] {
         let mut store = Store::new(OPTIONS);
         store.apply(&entry_after(&store, NOW, body.clone()), replies);
-        // The costly scripts are undone, and the fourth fills the entry.
+        // The costly scripts are undone, and the fourth uses up the entry's work limit.
         assert_eq!(ask(&mut store, &["GET", "n"]), "\"3\"");
     }
     assert!(eval("return {err = ('x'):rep(2e7)}").contains("its result exceeded its budget"));

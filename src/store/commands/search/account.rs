@@ -1,7 +1,8 @@
-//! [`Account`]: what an index is charged against the memory limit.
+//! [`Account`]: the bytes that a search index is charged against the memory limit.
 //!
-//! The charge is an estimate from the definition and the records, expired or not. It never reads the contents of the index, which
-//! differ between replicas while they are built. Changing a number here needs a new feature level.
+//! The charge is an estimate from the definition and the records, expired or not. It never reads the contents
+//! of the index, which differ between replicas while they are built. Changing a number here needs a new
+//! feature level.
 //!
 //! | bytes for | from level 5 on | at level 4 |
 //! |---|---|---|
@@ -14,14 +15,18 @@
 //! | a vector | 24 + `DIM` | 32 + 4 × `DIM`; for `FLOAT64`, three times that |
 //! | its node in a graph | 16 + 8 × `M` | 800 + 4 × `DIM` + 128 × `M` |
 //!
-//! Words and tags that never repeat take more than their charge. `store.ram_bytes` limits what indexes really take.
+//! Words and tags that never repeat take more than their charge. `store.ram_bytes` limits what indexes really
+//! take.
 //!
-//! From level 5 on, the size of a record bounds its charge. So after `FT.CREATE` or a restart, a document that would have to be read
-//! first counts with that bound. What fits with the bounds fits without them, and a refusal first replaces them.
+//! From level 5 on, the size of a record gives an upper *bound* of its charge. After `FT.CREATE` or a
+//! restart, a document that would be slow to read counts with that bound at first. A write that fits with the
+//! bounds also fits with the exact charges, and no write is refused before the bounds have been replaced by
+//! exact charges.
 //!
-//! - In a transaction, the charges of hash commands may pass the limit by a quarter and 16 MiB. A step beyond that fails.
-//! - If a group's indexes grow beyond both `maxmemory` and 256 MiB plus 32 times its records, a replica builds only those that commands
-//!   read.
+//! - In a transaction, the charges of hash commands may exceed the limit by a quarter and 16 MiB. A command
+//!   beyond that fails.
+//! - If a group's indexes grow beyond both `maxmemory` and 256 MiB plus 32 times its records, a replica
+//!   builds only the indexes that commands read.
 
 use super::Budget;
 use super::containment::contain;
@@ -41,9 +46,9 @@ use std::collections::{BTreeMap, BTreeSet};
 const INDEX_BYTES: u64 = 8 << 10;
 const FIELD_BYTES: u64 = 1 << 10;
 const DOCUMENT_BYTES: u64 = 320;
-/// A document has a cell for each field, with a value or not.
+/// The charge for each field of a document, whether it has a value or not.
 const CELL_BYTES: u64 = 48;
-/// A word or a tag that no other document has.
+/// The charge for a word or a tag, assuming that no other document has it.
 const TERM_BYTES: u64 = 192;
 /// Text is charged by its length, so that a small write to a large hash reads no text.
 const BYTES_PER_TEXT_BYTE: u64 = 32;
@@ -51,10 +56,11 @@ const COUNTED_TAG_BYTES_MAX: usize = 256;
 const NUMBER_BYTES: u64 = 32;
 const GRAPH_NODE_BYTES: u64 = 768;
 const GRAPH_LINK_BYTES: u64 = 64;
-/// `INDEXED_BYTES_MAX` limits what a document can add to an index.
+/// The highest charge for the values of one document. It can be capped because `INDEXED_BYTES_MAX` limits
+/// what a document adds to an index.
 const DOCUMENT_BYTES_MAX: u64 = 128 << 20;
 
-/// The charges of `level::CAPACITY`.
+/// The lower charges that apply from `level::CAPACITY` on.
 mod compact {
     pub const DOCUMENT_BYTES: u64 = 208;
     pub const CELL_BYTES: u64 = 8;
@@ -71,18 +77,19 @@ const FIELD_WORK: u64 = 32;
 /// Filling this many bytes of an index is one unit of work.
 pub(super) const BYTES_PER_WORK: u64 = 8;
 
-/// Of one document in one index.
+/// The cost of one document in one index.
 #[derive(Clone, Copy, Default, PartialEq, Debug)]
 pub(crate) struct Cost {
     pub bytes: u32,
-    /// The work of reading it again, which any write to it causes. It is `BOUND` if `bytes` is only a bound.
+    /// The work of indexing the document again, which any write to it causes. It is `BOUND` if `bytes` is
+    /// only an upper bound.
     pub work: u32,
 }
 
 const BOUND: u32 = u32::MAX;
 
 impl Cost {
-    /// `bytes` and `work` are those of its values.
+    /// `bytes` and `work` are the cost of the document's values. This adds the fixed cost of a document.
     fn new(schema: &Schema, key: &[u8], bytes: u64, work: u64) -> Cost {
         let (fields, key) = (schema.fields.len() as u64, key.len() as u64);
         let names: usize = schema.fields.iter().map(|field| field.attribute.identifier.len()).sum();
@@ -120,7 +127,7 @@ impl Cost {
     /// `len` is the length of the document's text.
     pub fn of_json(schema: &Schema, key: &[u8], root: &Json, len: usize) -> Cost {
         let (mut bytes, mut visits) = (0, 0);
-        // A path that panics does so on every replica, and fails the document when it is indexed.
+        // A path that panics does so on every replica, and makes the document fail when it is indexed.
         contain(|| {
             for field in &schema.fields {
                 let Some(path) = &field.attribute.path else { continue };
@@ -142,7 +149,7 @@ impl Cost {
         )
     }
 
-    /// A bound on the charge of a record that would take long to read.
+    /// An upper bound of the charge, for a record that would take long to read. `None` for other records.
     fn bound(schema: &Schema, table: &Table, record: &Record) -> Option<Cost> {
         let len = match record.cached_view() {
             None => record.weight(),
@@ -167,7 +174,7 @@ fn bytes_max(schema: &Schema, len: u64) -> u64 {
     schema.fields.iter().map(fixed).sum::<u64>() + compact::FACTOR_MAX * len
 }
 
-/// What a value adds to the index of a field.
+/// The charge for one value of a field.
 pub(super) fn value_bytes(schema: &Schema, field: &Field, value: Value<'_>) -> u64 {
     let len = value.len() as u64;
     let sort_key = || if field.has("SORTABLE") { compact::SORT_KEY_BYTES + 2 * len } else { 0 };
@@ -236,12 +243,12 @@ impl<'a> Stored<'a> {
         self.json.get().and(self.record).map_or(0, |record| json::document_bytes(self.table, record))
     }
 
-    /// Whether it passes a limit of `excess`.
+    /// Whether the record exceeds one of the limits in `excess`.
     pub fn exceeds(&self, schema: &Schema) -> bool {
         self.record.is_some_and(|record| excess::exceeds(schema, self.table, record))
     }
 
-    /// Its cost under `key`. `None` if it is not of the schema's type.
+    /// The record's cost if it is stored under `key`. `None` if it is not of the schema's type.
     pub fn cost(&self, schema: &Schema, key: &[u8]) -> Option<Cost> {
         let (table, record) = (self.table, self.record?);
         if schema.is_json {
@@ -255,20 +262,21 @@ impl<'a> Stored<'a> {
 
 #[derive(PartialEq, Debug)]
 pub(crate) struct Account {
-    /// By a hash of the key.
+    /// The cost of each document, by a hash of its key.
     documents: BTreeMap<[u64; 2], Cost>,
     /// Invariant: the charge of the empty index plus those of `documents`.
     pub bytes: u64,
-    /// Invariant: the work of `documents`, without those that have a bound.
+    /// Invariant: the sum of the work of `documents`, except for those that have only a bound.
     pub work: u64,
-    /// The part of `bytes` that is bounds.
+    /// The part of `bytes` that consists of upper bounds instead of exact charges.
     pub bounds: u64,
-    /// It does not count against the memory limit, because the index is older than charges and did not fit.
+    /// Whether the index does not count against the memory limit. That is so if it was created before indexes
+    /// were charged, and did not fit.
     pub is_exempt: bool,
     /// The first buckets that `Pass::Charges` and `Pass::ExactCharges` have not read.
     pub next_bucket: usize,
     pub next_exact_bucket: usize,
-    /// Until the index is created: the documents that pass a limit of `excess`.
+    /// Until the index is created, the keys of the documents that exceed one of the limits in `excess`.
     pub excessive: Option<BTreeSet<Box<[u8]>>>,
 }
 
@@ -292,7 +300,7 @@ impl Account {
         0 < self.bounds
     }
 
-    /// What counts against the limit, and the part of that which is bounds.
+    /// The bytes that count against the limit, and the part of them that consists of upper bounds.
     pub fn counted(&self) -> [u64; 2] {
         if self.is_exempt { [0; 2] } else { [self.bytes, self.bounds] }
     }
@@ -301,7 +309,7 @@ impl Account {
         self.documents.get(&hashed(key)).filter(|cost| cost.work == BOUND).map(|cost| cost.bytes.into())
     }
 
-    /// It reads the record if it has only a bound.
+    /// The exact charge of a document. It reads the record if the account has only a bound.
     pub fn bytes_of(&self, schema: &Schema, table: &Table, key: &[u8]) -> u64 {
         let cost = match self.documents.get(&hashed(key)) {
             Some(Cost { work: BOUND, .. }) => {
@@ -330,7 +338,8 @@ impl Account {
         }
     }
 
-    /// A scan has found a record of an index's type. With `is_exact`, it replaces a bound.
+    /// Charges a record of the index's type that a scan has found. With `is_exact`, it only replaces a bound
+    /// with the exact charge.
     pub fn visit(index: &mut Index, table: &Table, record: &Record, is_exact: bool, budget: &mut Budget) {
         let (key, schema) = (record.key(), &index.schema);
         budget.spend(300);

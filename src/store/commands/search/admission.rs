@@ -1,7 +1,11 @@
-//! Admits a write by the memory and the work that it causes in indexes, before it changes anything.
+//! Admits or refuses a write by the memory and the work that it causes in search indexes, before it changes
+//! anything.
 //!
-//! Invariant: the accounts are complete and current when a write begins, and no bound in them decides a refusal. So all replicas decide
-//! alike.
+//! An index's *account* adds up the bytes that it is charged, and may hold an upper *bound* for a document
+//! that has not been read yet (see `account`).
+//!
+//! Invariant: the accounts are complete and current when a write begins, and no bound in them decides a
+//! refusal. So all replicas decide alike.
 
 use super::account::{BYTES_PER_WORK, Cost, Stored, value_bytes};
 use super::arguments::{Parsed, limit};
@@ -30,9 +34,9 @@ use std::cell::LazyCell;
 
 /// The work of testing whether an index or a prefix concerns a record.
 const TEST_WORK: u64 = 16;
-/// That of filling a byte of an index with the charges of `level::CAPACITY`.
+/// The work of filling one byte of an index that has the charges of `level::CAPACITY`.
 const WORK_PER_BYTE: u64 = 2;
-/// That of finding out that a JSON document is too large for an index.
+/// The work of finding out that a JSON document is too large for an index.
 const REFUSAL_WORK: u64 = 4 * json::VISITS_MAX as u64;
 
 /// The fields that a command sets, or removes (`None`).
@@ -47,7 +51,8 @@ struct Effect {
 }
 
 impl Effect {
-    /// `cost` tells what the key would cost in an index, and how many of those bytes replace others.
+    /// Adds the effect of a write to `key`. For each index, `cost` returns the key's new cost, and how many
+    /// of those bytes replace existing ones.
     fn include(
         &mut self,
         state: &State,
@@ -79,7 +84,8 @@ impl Effect {
         Ok(())
     }
 
-    /// `growth` is that of the records. A refused command pays too, because its estimate took time.
+    /// Charges the work, and refuses the command if its memory does not fit. `growth` is the growth of the
+    /// records themselves. A refused command is charged too, because its estimate took time.
     fn admit(self, state: &mut State, estimate: Outcome, growth: u64) -> Outcome {
         state.entry.work += self.work;
         estimate?;
@@ -90,12 +96,14 @@ impl Effect {
     }
 }
 
-/// What indexes may still take. A user's quota covers only records.
+/// The bytes that indexes may still take. Only the group's limit applies, because a user's quota covers only
+/// records.
 pub(super) fn free_bytes(state: &State) -> u64 {
     let (used, reserved) = (state.table.used_memory(), state.table.timers().reserved());
     let free = match (state.entry.memory_max, state.local.search.memory_max) {
         (0, 0) => u64::MAX,
-        // A transaction was admitted whole, by the size of its commands.
+        // A transaction was admitted as a whole, by the size of its commands, so it may use the margin above
+        // the limit.
         (0, bytes) => Limit { bytes, used, reserved }.ceiling().saturating_sub(used),
         (bytes, _) => Limit { bytes, used, reserved }.free(state.level),
     };
@@ -120,7 +128,7 @@ pub(crate) fn run_charged(
     if command.op.is_read() {
         return dispatch(state, command, reply);
     }
-    if state.local.search.has_doubted.get() {
+    if state.local.search.needs_exact_charges.get() {
         state.local.search.complete_accounts(&mut state.table, Pass::ExactCharges);
     }
     let mut effect = Effect::default();
@@ -128,7 +136,8 @@ pub(crate) fn run_charged(
     effect.admit(state, estimate, command.growth())?;
     let key = command.args().next().unwrap_or_default();
     let outcome = if command.op == Op::Restore && is_charged_for(state, key) {
-        // Only the command can decode its document.
+        // Only `RESTORE` itself can decode its document, so run it first and undo it if the document is
+        // refused.
         let savepoint = Savepoint::new(state);
         let outcome = dispatch(state, command, reply);
         if let Err(refusal) = outcome.as_ref().map_or(Ok(()), |()| admit_record(state, key, key)) {
@@ -168,7 +177,8 @@ fn is_charged_for(state: &State, key: &[u8]) -> bool {
     state.local.search.is_charged && state.local.search.coverage.of(key).next().is_some()
 }
 
-/// Admits JSON documents, each a key and its text as it is stored. `growth` is that of the records. On success the caller must store them.
+/// Admits JSON documents, each a key and its text as it is stored. `growth` is the growth of the records
+/// themselves. On success the caller must store the documents.
 fn admit_json(state: &mut State, documents: &[(&[u8], Vec<u8>)], growth: u64) -> Outcome {
     if !state.local.search.is_charged {
         return Ok(());
@@ -194,7 +204,7 @@ fn admit_json(state: &mut State, documents: &[(&[u8], Vec<u8>)], growth: u64) ->
     Ok(())
 }
 
-/// Completes the account of a new index, unless that does not fit.
+/// Completes the account of a new index, and refuses the index if it does not fit.
 pub(super) fn admit_index(state: &mut State, name: &[u8], planned: &mut Planned, growth: u64) -> Parsed<()> {
     planned.complete(&mut state.table, Pass::Charges);
     if !fits(state, growth + planned.account().bytes) {
@@ -220,7 +230,8 @@ pub(super) fn admit_index(state: &mut State, name: &[u8], planned: &mut Planned,
     Ok(())
 }
 
-/// Deletions were paid for by the insertions, and JSON commands call `admit_json`.
+/// Estimates a command's effect on the indexes. It skips deletions, which were paid for by the insertions,
+/// and JSON commands, which call `admit_json`.
 fn estimate(state: &State, command: &Command<'_>, effect: &mut Effect) -> Outcome {
     static LONGEST_NUMBER: [u8; FLOAT_BYTES_MAX] = [b'1'; FLOAT_BYTES_MAX];
     let mut args = command.args();
@@ -233,7 +244,7 @@ fn estimate(state: &State, command: &Command<'_>, effect: &mut Effect) -> Outcom
             }
             let outcome = effect
                 .include(state, to, |schema| source.cost(schema, to).map(|cost| (cost, cost.bytes.into())));
-            // The accounts parse it once more.
+            // Updating the accounts parses the document once more.
             effect.work += 2 * source.parsed_bytes() as u64;
             return outcome;
         }
@@ -270,7 +281,8 @@ fn estimate(state: &State, command: &Command<'_>, effect: &mut Effect) -> Outcom
     })
 }
 
-/// An index keeps the fields that a write leaves alone, unless the document was left out of it until now.
+/// The index bytes that a write to a hash replaces. An index keeps the fields that the write leaves alone,
+/// unless the document was left out of the index until now.
 fn rewritten_bytes(table: &Table, schema: &Schema, hash: Hash<'_>, written: &Written<'_>) -> u64 {
     let (mut bytes, mut old_len) = (0, 0);
     for field in &schema.fields {
@@ -294,7 +306,7 @@ fn rewritten_bytes(table: &Table, schema: &Schema, hash: Hash<'_>, written: &Wri
 }
 
 impl Search {
-    /// Enters the changed keys into the accounts.
+    /// Updates the accounts for the changed keys.
     pub fn charge_changes(&mut self, table: &mut Table) {
         while let Some(key) = table.changes_mut().uncharged.pop_first() {
             let (stored, mut bytes) =
@@ -314,13 +326,13 @@ impl Search {
         }
     }
 
-    /// Continues the scans of the accounts, up to `last`. Returns true once they are through.
+    /// Continues the scans for the accounts, up to the pass `last`. Returns true once they are complete.
     pub(super) fn scan_accounts(&mut self, table: &mut Table, last: Pass, budget: &mut Budget) -> bool {
         self.charge_changes(table);
         while let Some(pass) = self.account_pass.filter(|pass| *pass <= last) {
-            let is_through = self.scan(table, Stamp::ZERO, (pass, None), budget);
+            let is_complete = self.scan(table, Stamp::ZERO, (pass, None), budget);
             self.count_charges(table);
-            if !is_through {
+            if !is_complete {
                 return false;
             }
             self.account_pass = (pass == Pass::Charges).then_some(Pass::ExactCharges);
@@ -330,7 +342,7 @@ impl Search {
 
     pub(super) fn complete_accounts(&mut self, table: &mut Table, last: Pass) {
         while !self.scan_accounts(table, last, &mut Budget::blocking()) {}
-        self.has_doubted.set(self.has_doubted.get() && self.account_pass.is_some());
+        self.needs_exact_charges.set(self.needs_exact_charges.get() && self.account_pass.is_some());
     }
 
     /// Adds up the charges of a restored state, as far as that needs no disk.
@@ -347,10 +359,11 @@ impl Search {
             counted.fold([0; 2], |sum, part| [sum[0] + part[0], sum[1] + part[1]]);
     }
 
-    /// By how much the bounds in the accounts exceed the charges. It reads all their documents.
+    /// The amount by which the bounds in the accounts exceed the exact charges. It reads every document that
+    /// has a bound.
     #[cold]
     pub(crate) fn excess(&self, table: &Table) -> u64 {
-        self.has_doubted.set(true);
+        self.needs_exact_charges.set(true);
         let mut excess = 0;
         for record in table.used().flat_map(|bucket| bucket.iter()).filter(|_| 0 < self.bounds) {
             for index in self.coverage.of(record.key()).map(|name| &self.indexes[&name[..]]) {

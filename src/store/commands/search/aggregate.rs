@@ -1,6 +1,8 @@
 //! [`Pipeline`]: the steps of `FT.AGGREGATE`, which turn the matches of a query into rows.
 //!
-//! Every name has a position in the rows. A value of a document that no step reads is fetched only for the rows of the reply.
+//! Every property name has a position in the rows. A value of a document that no step reads is fetched only
+//! for the rows of the reply. A *slot* is a document's number in its index. "Legacy" means the rules of
+//! feature level 3.
 
 use super::arguments::{Arguments, Parsed, error, limit, quoted, unsupported};
 use super::cost::Meter;
@@ -18,20 +20,22 @@ use quorate_resp::Op;
 use quorate_resp::blob::is_reference;
 use std::cmp::Ordering;
 
-/// The steps run in one piece after the search, so their work is limited.
+/// The most matches that an aggregation takes. Its steps run without interruption after the search, so their
+/// work must be limited.
 pub(super) const ROWS_MAX: usize = 10_000;
 const STEPS_MAX: usize = 32;
 const NAMES_MAX: usize = 128;
 const INSTRUCTIONS_MAX: usize = 4096;
-/// An aggregation runs in one step.
+/// The most expression operations over all rows, because an aggregation runs without interruption.
 const OPERATIONS_MAX: usize = 1_000_000;
 pub(super) const LOADED_BYTES_MAX: usize = 32 << 20;
-/// The rows that `SORTBY` keeps without `MAX` or `LIMIT`.
+/// The number of rows that `SORTBY` keeps without `MAX` or `LIMIT`.
 const SORTED_ROWS: usize = 10;
 /// A step as it was sent. Its names can be resolved only after the query, whose parameters may come last.
 #[derive(Clone)]
 pub(super) enum Step<'a> {
-    /// The first values of a row, which a coordinator fills in. One with an empty name is hidden.
+    /// The names of the first values of a row, which a coordinator fills in. A value with an empty name is
+    /// hidden.
     Given(Vec<&'a [u8]>),
     AddScores,
     LoadAll,
@@ -100,9 +104,9 @@ impl<'a> Step<'a> {
     }
 }
 
-/// Between two `GROUPBY`s, all `SORTBY` and `LIMIT` are one step, in the place of the first. It sorts, and then applies the last count.
-/// `None` if there are two `SORTBY`s.
-fn merge_arrangements(steps: Vec<Step<'_>>) -> Option<Vec<Step<'_>>> {
+/// Merges all `SORTBY` and `LIMIT` steps between two `GROUPBY`s into one, at the position of the first. The
+/// merged step sorts, and then applies the last count. Returns `None` if there are two `SORTBY`s.
+fn merge_sorts_and_limits(steps: Vec<Step<'_>>) -> Option<Vec<Step<'_>>> {
     let (mut merged, mut steps) = (Vec::new(), steps.into_iter().peekable());
     while let Some(first) = steps.next() {
         let (mut place, mut keys, mut skipped, mut kept) = (None, Vec::new(), 0, None);
@@ -137,7 +141,8 @@ pub(super) struct Pipeline {
     columns: Vec<(Column, bool)>,
     /// The positions that the next step, or the reply, can see. Their names differ.
     visible: Vec<usize>,
-    /// The positions of names that only `LOAD *` can supply. One that no match has is taken for a misspelling.
+    /// The positions of names that only `LOAD *` can supply. A name that no match has is taken for a
+    /// misspelling.
     undeclared: Vec<usize>,
     stages: Vec<Stage>,
     loads_all: bool,
@@ -149,12 +154,12 @@ pub(super) struct Pipeline {
 enum Stage {
     Apply(Expression, usize),
     Filter(Expression),
-    /// Each key is copied from one position to another. Each reducer reads some, and writes one.
+    /// Each key is copied from one position to another. Each reducer reads some positions, and writes one.
     Group {
         keys: Vec<(usize, usize)>,
         reducers: Vec<(Reducer, Vec<usize>, usize)>,
     },
-    /// Positions, and whether each is descending.
+    /// The positions to sort by, and whether each is descending.
     Sort(Vec<(usize, bool)>),
     Limit {
         offset: usize,
@@ -163,7 +168,7 @@ enum Stage {
 }
 
 pub(super) struct Row {
-    /// `None` for a group.
+    /// The row's document, or `None` for a row that `GROUPBY` has made.
     pub slot: Option<u32>,
     pub cells: Vec<Cell>,
 }
@@ -180,7 +185,7 @@ impl Pipeline {
                 steps.len()
             )));
         }
-        let merged = if query.is_legacy() { None } else { merge_arrangements(steps.clone()) };
+        let merged = if query.is_legacy() { None } else { merge_sorts_and_limits(steps.clone()) };
         // Steps that Redis refuses to merge run in the order in which they were written.
         match merged.map(|merged| Pipeline::of(&merged, schema, query)) {
             Some(Ok(pipeline)) => Ok(pipeline),
@@ -225,7 +230,7 @@ impl Pipeline {
         matches!(self.columns[position].0.origin, Origin::SortKey(_))
     }
 
-    /// A name that was already loaded or computed keeps its value.
+    /// Adds a column, and returns its position. A name that was already loaded or computed keeps its value.
     fn load(&mut self, Column { name, origin }: Column, schema: &Schema) -> Parsed<usize> {
         let is_key = match &origin {
             Origin::Field(field) => schema.fields[*field].attribute.identifier == b"__key",
@@ -255,9 +260,9 @@ impl Pipeline {
             (Some(position), _) => position,
             (None, Some(field)) => self.load(Column::implicit(field, schema), schema)?,
             (None, None) => {
-                let cure = if self.is_legacy || self.is_grouped { "" } else { "; name it in LOAD" };
+                let remedy = if self.is_legacy || self.is_grouped { "" } else { "; name it in LOAD" };
                 return Err(error(format_args!(
-                    "Property {} not loaded nor in pipeline{cure}",
+                    "Property {} not loaded nor in pipeline{remedy}",
                     quoted(name)
                 )));
             }
@@ -369,7 +374,8 @@ impl Pipeline {
         self.columns.iter().any(|(column, _)| matches!(column.origin, Origin::Score))
     }
 
-    /// Whether it usually needs more of a document than the index has, for its steps or else for them or its reply.
+    /// Whether the pipeline usually needs values that only the records have, and not the index. With
+    /// `is_for_steps`, only the values that steps read count. Otherwise those of the reply count too.
     pub fn reads_records(&self, schema: &Schema, is_for_steps: bool) -> bool {
         let is_shown = !is_for_steps && !self.is_grouped;
         let is_in_record = |(column, is_read): &(Column, bool)| match column.origin {
@@ -384,7 +390,8 @@ impl Pipeline {
         is_shown && self.loads_all || self.columns.iter().any(is_in_record)
     }
 
-    /// The values of a document that the steps read. Adds what it has copied from the record to `bytes`.
+    /// The values of a document that the steps read. Adds the bytes that it has copied from the record to
+    /// `bytes`.
     pub fn cells(&self, context: Context<'_>, slot: u32, bytes: &mut usize) -> Parsed<Vec<Cell>> {
         if let Some((cells, loaded, work)) = context.evaluator.records.rows.borrow_mut().remove(&slot) {
             *bytes += loaded;
@@ -403,7 +410,7 @@ impl Pipeline {
             .collect()
     }
 
-    /// The total and the rows of the reply.
+    /// Runs the steps. Returns the total and the rows of the reply.
     pub fn rows(
         &self,
         (mut total, slots): (usize, &[u32]),
@@ -446,7 +453,8 @@ impl Pipeline {
         Ok((total, rows))
     }
 
-    /// Adds the values that the steps have computed to the `content` which a partition has loaded, if the row has a document.
+    /// Adds the values that the steps have computed to those that a partition has `loaded` with `content`, if
+    /// the row has a document.
     pub fn complete<'a>(&'a self, loaded: Option<Pairs<'a>>, cells: &[Cell]) -> Parsed<Pairs<'a>> {
         let Some(mut pairs) = loaded else { return self.content(None, cells) };
         for (pair, position) in pairs.iter_mut().zip(&self.visible) {

@@ -1,4 +1,5 @@
-//! Other names under which an index can be read. An alias lies among the definitions, in the partition of its own name.
+//! Aliases: other names under which a search index can be read. An alias is stored among the index
+//! definitions, in the partition that owns the alias's name.
 
 use super::arguments::{error, quoted};
 use super::commands::{admit_definition, definition, definitions, put_definition, unknown_index};
@@ -25,7 +26,8 @@ pub(super) fn resolve(state: &State, name: &[u8]) -> Option<Vec<u8>> {
     }
 }
 
-/// FT.ALIASADD, FT.ALIASUPDATE and FT.ALIASDEL. After `MARKER`, a coordinator has found the index.
+/// FT.ALIASADD, FT.ALIASUPDATE and FT.ALIASDEL. If `MARKER` precedes the index's name, a coordinator has
+/// already checked that the index exists.
 pub(super) fn change(state: &mut State, op: Op, name: &[u8], args: Args<'_>) -> Outcome {
     let (old, new) = (
         resolve(state, name),
@@ -60,7 +62,7 @@ fn of(state: &State, index: &[u8]) -> Vec<Vec<u8>> {
     all.filter(|it| alias_target(it.value()) == Some(index)).map(|it| it.name().to_vec()).collect()
 }
 
-/// FT.ALIASLIST: the aliases that lie in this partition.
+/// FT.ALIASLIST: the aliases that are stored in this partition.
 pub(super) fn list(state: &State, index: &[u8], reply: &mut Reply<'_>) -> Outcome {
     if let Some(index) = state.local.search.indexes.get(index) {
         check_index(state, Op::FtAliaslist, &index.schema.prefixes, READ)?;

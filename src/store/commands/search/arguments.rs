@@ -1,4 +1,5 @@
-//! [`Arguments`] reads the options of a search command. Also the errors and the number formats that all search commands share.
+//! [`Arguments`] reads the options of a search command. This file also has the errors and the number formats
+//! that all search commands share.
 
 use crate::error::CommandError;
 use quorate_resp::batch::Args;
@@ -11,7 +12,7 @@ pub(super) fn error(text: impl Display) -> CommandError {
     CommandError::text(format!("ERR {text}"))
 }
 
-/// The same, for a refusal by a limit that Redis does not have.
+/// Like `error`, for a refusal by a limit that Redis does not have.
 pub(super) fn limit(text: impl Display) -> CommandError {
     CommandError::limit(format!("ERR {text}"))
 }
@@ -21,7 +22,7 @@ pub(super) fn quoted(bytes: &[u8]) -> String {
     format!("'{}'", bytes[..bytes.len().min(64)].escape_ascii())
 }
 
-/// The error for something that Redis has and this server lacks, or that nobody has.
+/// The error for an option that this server does not support, whether Redis has it or not.
 pub(super) fn unsupported(what: &str, word: &[u8], supported: &str) -> CommandError {
     error(format_args!("{what} {} is not supported; use {supported}", quoted(word)))
 }
@@ -32,7 +33,7 @@ pub(super) fn parse_number(text: &[u8]) -> Option<f64> {
     (!number.is_nan()).then_some(number + 0.0)
 }
 
-/// `max` is one of Quorate's own limits.
+/// Parses an integer from `min` to `max`. `max` counts as a limit that Redis does not have.
 pub(super) fn parse_count(what: &str, text: &[u8], min: usize, max: usize) -> Parsed<usize> {
     let count = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
     count.filter(|count| (min..=max).contains(count)).ok_or_else(|| {
@@ -48,7 +49,7 @@ pub(super) fn parse_factor(what: &str, text: &[u8]) -> Parsed<f64> {
         .ok_or_else(|| error(format_args!("{what} must be a number from 0 to 1e9, not {}", quoted(text))))
 }
 
-/// Integers in full, and other numbers with 12 significant digits.
+/// Formats integers in full, and other numbers with 12 significant digits.
 pub(super) fn number_text(number: f64) -> String {
     if number.is_nan() {
         return "nan".into();
@@ -71,7 +72,7 @@ pub(super) fn short_number_text(number: f64) -> String {
     }
 }
 
-/// Looks a word up in a table of names, in either case.
+/// Looks a word up in a table of names, ignoring case.
 pub(super) fn choose<T: Copy>(
     what: &str,
     word: &[u8],
@@ -105,7 +106,7 @@ impl<'a> Arguments<'a> {
     pub fn count(&mut self, what: &str, min: usize, max: usize) -> Parsed<usize> {
         parse_count(what, self.value(what)?, min, max)
     }
-    /// A count of at most `max`, and that many arguments.
+    /// Reads a count of at most `max`, and then that many arguments.
     pub fn list(&mut self, what: &str, max: usize) -> Parsed<Vec<&'a [u8]>> {
         let count = self.count(&format!("the count after {what}"), 0, max)?;
         (0..count).map(|_| self.value(what)).collect()

@@ -1,4 +1,5 @@
-//! The work on indexes that a host may do on other threads: building graphs, and saving and loading. A group has one such job at a time.
+//! The work on search indexes that the store's host may do on other threads: building the HNSW graphs of
+//! vector fields, and saving and loading indexes. A group has one such job at a time.
 
 use super::containment::contain;
 use super::index::Index;
@@ -10,9 +11,10 @@ use quorate_core::base::Stamp;
 use quorate_learn::nearest::Batch;
 use std::sync::Arc;
 
-/// An index is not saved for less than this many nanoseconds of work.
+/// An index is not saved if that would preserve less than this many nanoseconds of work.
 const UNSAVED_WORK_MIN: usize = 10_000_000;
-/// Without an occasion, it is saved when a restart would take this long, and this many times as long as saving.
+/// Unless the group is idle or has begun a snapshot, an index is saved only when rebuilding it after a
+/// restart would take this many nanoseconds, and `WORK_PER_SAVE` times as long as saving it.
 const UNSAVED_WORK_MAX: usize = 10_000_000_000;
 const WORK_PER_SAVE: usize = 30;
 
@@ -21,7 +23,7 @@ const WORK_PER_SAVE: usize = 30;
 pub struct GraphWork(Arc<Batch>);
 
 impl GraphWork {
-    /// Does less than a millisecond of it. Returns false if nothing was left to begin.
+    /// Does less than a millisecond of the work. Returns false if no step was left to begin.
     pub fn step(&self) -> bool {
         let step = || {
             #[cfg(test)]
@@ -34,7 +36,7 @@ impl GraphWork {
         })
     }
 
-    /// The number of its steps.
+    /// The total number of steps.
     pub fn steps(&self) -> usize {
         self.0.items.len()
     }
@@ -45,15 +47,16 @@ impl GraphWork {
     }
 }
 
-/// Why indexes are not built yet.
+/// Why building the indexes is postponed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum IndexHold {
-    /// They are.
+    /// Building is not postponed.
     #[default]
     None,
-    /// Saved ones are being read. Searches wait.
+    /// Saved indexes are being read. Searches wait.
     Loading,
-    /// The state is older than the saved ones. A search does not wait for that, but may cost some of what was saved.
+    /// The log is being replayed, and the state is still older than the saved indexes. A search does not wait
+    /// for the replay, but may cause some of the saved contents to be discarded.
     Replaying,
 }
 
@@ -65,7 +68,7 @@ impl Search {
         }
     }
 
-    /// The work in progress, or else the next. Indexes take turns.
+    /// The graph work in progress, or else the next batch of it. Indexes take turns.
     pub(crate) fn graph_work(&mut self, table: &Table) -> Option<GraphWork> {
         if let Some(work) = self.graph_work.take().filter(|work| !work.is_finished()) {
             return Some(self.graph_work.insert(work).clone());
@@ -74,7 +77,8 @@ impl Search {
         let (count, is_compared) = (self.indexes.len(), self.is_compared);
         let mut indexes = Vec::from_iter(self.indexes.values_mut());
         indexes.rotate_left(self.graph_turn % count.max(1));
-        // The scan of an adopted index may delete any of its vectors.
+        // Skip an index that was loaded from a file until its scan has verified it, because that scan may
+        // delete any of its vectors.
         for index in
             indexes.into_iter().inspect(|_| self.graph_turn += 1).filter(|index| index.unverified.is_empty())
         {
@@ -93,7 +97,8 @@ impl Search {
         None
     }
 
-    /// The next index that is worth saving. `is_occasion` says that the group is idle, or has begun a checkpoint.
+    /// The image of the next index that is worth saving. `is_occasion` says that the group is idle, or has
+    /// begun a snapshot.
     pub(crate) fn image(&mut self, table: &mut Table, now: Stamp, is_occasion: bool) -> Option<IndexImage> {
         if !self.is_current(table) || self.hold != IndexHold::None {
             return None;
@@ -120,7 +125,8 @@ impl Search {
         Some(IndexImage::of(index))
     }
 
-    /// The saved indexes are gone, and later ones must lack what is deleted by now. With `only`, that concerns one index.
+    /// Records that the saved index files are gone, so that the indexes are saved again. Later files must not
+    /// contain data that has been deleted by now. With `only`, just that index's file is gone.
     pub(crate) fn forget_saved(&mut self, only: Option<IndexId>) {
         for index in self.indexes.values_mut().chain(self.spare.values_mut()) {
             if only.is_none_or(|id| id == index.schema.id) {

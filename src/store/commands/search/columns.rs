@@ -1,4 +1,7 @@
-//! [`Columns`]: the structures that find documents by their values. They follow from the documents' cells, and a saved index lacks them.
+//! [`Columns`]: the structures of a search index that find documents by their values.
+//!
+//! A *cell* is the encoded value of one field of one document, and a *slot* is a document's number in the
+//! index. The columns are derived from the cells, so a saved index omits them.
 
 use super::Budget;
 use super::cost::Sizes;
@@ -16,38 +19,40 @@ use quorate_core::base::{SortedSet, level};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A longer first string stays in the record, unless its field is `SORTABLE`.
+/// If a field's first string is longer than this, the cell does not keep a copy of it, unless the field is
+/// `SORTABLE`.
 const FIRST_BYTES_MAX: usize = 64;
-/// Longer strings get a digest, so that a write which leaves them alone does not split them again.
+/// Longer strings get a digest, so that a write which leaves them unchanged does not tokenize them again.
 const UNHASHED_BYTES_MAX: usize = 512;
 
 #[derive(Default)]
 pub(crate) struct Column {
     /// The documents whose value is not `Missing`.
     pub present: Slots,
-    /// Those that are not sorted by what is indexed.
+    /// The documents whose sort key is not their indexed value.
     pub irregular: Slots,
-    /// The numbers or the cells of points, by `ordered` and `geo::cell`.
+    /// The numbers (by `ordered`) or the grid cells of points (by `geo::cell`), each with its slot.
     pub numbers: SortedSet<(i64, u32)>,
     /// The sort keys of a `SORTABLE` text or tag.
     pub texts: SortedSet<(Term, u32)>,
     pub tags: Option<Box<Dictionary>>,
     pub vectors: Option<Box<Vectors>>,
-    /// The number of different words or tags, and of all their occurrences.
+    /// The number of distinct words or tags. `length` is the number of all their occurrences.
     pub word_count: usize,
     pub length: u64,
 }
 
 pub(crate) struct Columns {
     pub schema: Arc<Schema>,
-    /// One for each field.
+    /// One column for each field.
     pub all: Vec<Column>,
     pub text: Dictionary,
-    /// The documents by their weighted number of words, and the sum of those. Both are 0 below `level::METERING`.
+    /// The documents by their weighted number of words. `length` is the sum of those numbers. All lengths are
+    /// 0 below `level::METERING`.
     pub by_length: BTreeMap<u32, Slots>,
     pub length: u64,
     pub sizes: Sizes,
-    /// The number of entries in ordered sets, and the bytes of cells and sort keys.
+    /// The number of entries in the ordered sets. `bytes` is the size of the cells and sort keys.
     ordered: usize,
     bytes: usize,
 }
@@ -78,7 +83,7 @@ impl Columns {
         Columns { schema, all, text, by_length, length, sizes, ordered, bytes }
     }
 
-    /// That of a `TAG` or `TEXT` field.
+    /// The dictionary of a `TAG` or `TEXT` field.
     #[inline]
     pub fn dictionary(&self, field: usize) -> &Dictionary {
         self.all[field].tags.as_deref().unwrap_or(&self.text)
@@ -97,7 +102,7 @@ impl Columns {
         }
     }
 
-    /// Roughly their memory, with that of the cells.
+    /// The approximate memory of the columns, including the cells.
     pub fn bytes(&self) -> usize {
         let column = |column: &Column| {
             column.tags.as_ref().map_or(0, |tags| tags.bytes())
@@ -186,7 +191,9 @@ impl Columns {
         out.extend(ids);
     }
 
-    /// Follows the change of a document's cells, which are empty if it is absent. `lengths` are its `length` and `highest`.
+    /// Updates the columns for a document whose cells have changed from `old` to `new`. An absent document
+    /// has empty cells. `lengths` receives the document's weighted number of words and its highest term
+    /// frequency.
     pub fn link(&mut self, slot: u32, [old, new]: [&[u8]; 2], lengths: &mut [u32; 2], budget: &mut Budget) {
         let changed =
             Vec::from_iter((0..self.all.len()).filter(|field| cell(old, *field) != cell(new, *field)));
@@ -259,7 +266,8 @@ impl Columns {
         budget.spend(100 * counted.len() + 10 * terms.count);
     }
 
-    /// Counts what scores depend on. Returns the document's `length` and `highest`.
+    /// Adds or removes a document in the statistics that scores depend on. Returns its weighted number of
+    /// words and its highest term frequency.
     fn count_text(&mut self, slot: u32, data: &[u8], is_member: bool, budget: &mut Budget) -> [u32; 2] {
         let is_scored = level::METERING <= self.schema.level;
         let Frequencies { terms, length } =

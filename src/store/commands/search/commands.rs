@@ -37,7 +37,7 @@ use quorate_resp::events::Class;
 const INDEXES_MAX: usize = 1024;
 const DEFINITIONS_BYTES_MAX: u64 = 1 << 20;
 const NAME_BYTES_MAX: usize = 1024;
-/// The documents that one step of `FT.DROPINDEX DD` deletes.
+/// The number of documents that one step of `FT.DROPINDEX DD` deletes.
 const DELETED_PER_STEP: usize = 256;
 /// The work of sorting the prefixes again, for each byte of the definitions.
 const DEFINITION_BYTE_WORK: u64 = 4;
@@ -46,7 +46,7 @@ const DEFINITION_BYTE_WORK: u64 = 4;
 const FLAG_METERING: u8 = 0x10;
 /// The index counts against the memory limit. A restored replica needs to know that before it learns the feature level.
 const FLAG_CHARGED: u8 = 0x20;
-/// It has the charges of `level::CAPACITY`.
+/// The index has the lower memory charges of `level::CAPACITY`.
 const FLAG_COMPACT: u8 = 0x40;
 /// See `Account::is_exempt`.
 const FLAG_EXEMPT: u8 = 0x80;
@@ -161,7 +161,7 @@ pub(super) fn definition<'s>(state: &'s State, name: &[u8]) -> Option<&'s [u8]> 
     definitions(state)?.get(state.table.field_mark(name), name)
 }
 
-/// An empty definition removes the stored one, which must exist.
+/// Stores a definition. An empty definition removes the stored one, which must exist.
 pub(super) fn put_definition(state: &mut State, name: &[u8], definition: &[u8]) {
     match definitions(state) {
         _ if !definition.is_empty() => {
@@ -172,7 +172,7 @@ pub(super) fn put_definition(state: &mut State, name: &[u8], definition: &[u8]) 
     }
 }
 
-/// The words of the commands that have made the indexes and aliases in a table.
+/// The commands that created the indexes and aliases in a table, each as a list of its name and arguments.
 pub(crate) fn creating_commands(table: &crate::table::Table) -> Vec<Vec<Vec<u8>>> {
     let record = table.find(table.place(&definitions_key()), &definitions_key());
     let definitions = record.into_iter().flat_map(|it| crate::commands::types::carry::entries(table, it));
@@ -193,7 +193,8 @@ pub(super) fn creating_arguments(definition: &[u8]) -> Vec<&[u8]> {
     words
 }
 
-/// The definition after `FT.ALTER name [MARKER] (SCHEMA ADD field... | MARKER definition...)`. The latter aligns a partition.
+/// The definition after `FT.ALTER name [MARKER] (SCHEMA ADD field... | MARKER definition...)`. The second
+/// form replaces the whole definition, to bring a partition in line with the others.
 pub(super) fn altered(state: &State, args: Args<'_>) -> Parsed<Vec<u8>> {
     let (mut words, is) = (Vec::from_iter(args), crate::commands::types::collection::args::is);
     if words.get(1) == Some(&MARKER) {
@@ -300,7 +301,7 @@ fn load(state: &mut State, keeps_contents: bool) {
     search.follow_indexes(&mut state.table);
 }
 
-/// Stores an index's definition with further flags, and begins its account again. Its contents stay.
+/// Adds flags to an index's stored definition, and recomputes its memory account. The index's contents stay.
 fn add_flags(state: &mut State, name: &[u8], flags: u8) {
     let old = &state.local.search.indexes[name].schema.definition;
     let definition = with_flags(old, flags_of(old) | flags);
@@ -315,14 +316,15 @@ fn add_flags(state: &mut State, name: &[u8], flags: u8) {
     (search.account_pass, search.is_building) = (Some(Pass::Charges), true);
 }
 
-/// Gives accounts to the indexes that were created below `level::METERING`.
+/// Starts charging the indexes that were created below `level::METERING` against the memory limit.
 pub(super) fn begin_charging(state: &mut State) {
     let names = Vec::from_iter(state.local.search.indexes.keys().cloned());
     names.iter().for_each(|name| add_flags(state, name, FLAG_CHARGED));
     state.local.search.follow_indexes(&mut state.table);
 }
 
-/// Gives all indexes the charges of `level::CAPACITY`. One that had none counts only if it takes at most half of the free memory.
+/// Switches all indexes to the memory charges of `level::CAPACITY`. An index that was not charged before
+/// counts against the limit only if it takes at most half of the free memory.
 pub(super) fn lower_charges(state: &mut State) {
     let old = state.local.search.indexes.iter().filter(|(_, index)| !index.schema.is_compact);
     let old = Vec::from_iter(old.map(|(name, index)| (name.clone(), index.account.is_none())));
@@ -364,7 +366,7 @@ fn definitions_changed(state: &mut State) {
     }
 }
 
-/// Does whatever is left to bring an index up to date. After `Keyspace::prepare` that is little.
+/// Brings an index fully up to date. After `Keyspace::prepare`, little work is left for this.
 fn complete(state: &mut State, name: &[u8]) -> Parsed<()> {
     let State { local: LocalCaches { search, .. }, table, now, level, .. } = state;
     let index = search.indexes.get_mut(name).ok_or_else(|| unknown_index(name))?;
@@ -379,7 +381,8 @@ fn complete(state: &mut State, name: &[u8]) -> Parsed<()> {
     Ok(())
 }
 
-/// An index must not miss documents that another group holds.
+/// Refuses an index whose prefixes overlap keys that belong to another group, because it would miss those
+/// documents.
 fn check_fences(state: &State, schema: &Schema) -> Outcome {
     match schema.prefixes.iter().find_map(|prefix| state.routing.overlapping_fence(prefix)) {
         Some(fence) => Err(CommandError::limit(format!(
@@ -449,7 +452,7 @@ fn open_account(state: &mut State, schema: Schema, args: Args<'_>, growth: usize
     let mut planned = prepared.unwrap_or_else(|| Box::new(Planned::new(Vec::new(), schema)));
     if let Err(error) = admit_index(state, name, &mut planned, growth as u64) {
         state.local.search.free(planned.account().document_count(), planned);
-        // Nothing would read the changes under the planned prefixes.
+        // Stop recording changes under the refused index's prefixes, because nothing would read them.
         if state.local.search.indexes.is_empty() {
             state.local.search.follow_indexes(&mut state.table);
         }
@@ -477,7 +480,8 @@ fn drop_index(state: &mut State, name: &[u8], args: Args<'_>, reply: &mut Reply<
     definitions_changed(state);
     state.local.search.deleting = deletes.then(|| index.take_keys());
     state.local.search.discard(index);
-    // Work that an entry leaves runs after all its commands, and those must not see the documents.
+    // Deletion can be deferred only if this is the entry's last command, because later commands must not see
+    // the documents.
     while !ends_entry && state.local.search.deleting.is_some() {
         delete_some(state);
     }

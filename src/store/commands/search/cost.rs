@@ -1,7 +1,9 @@
 //! Limits the work of a search, in estimated nanoseconds. Changing any number here needs a new feature level.
 //!
-//! The scan for matches is estimated before it runs, from the query and the totals of the index, because its real work depends on slots and on
-//! where it was cut into steps. Parsing, loading and aggregation run in a fixed order, and are counted as they go.
+//! The scan for matches is estimated before it runs, from the query and the totals of the index. Its real
+//! work cannot be used, because that depends on how this replica has numbered the documents and on where the
+//! scan was cut into steps. Parsing, loading and aggregation run in a fixed order, and are counted as they
+//! go.
 
 use super::arguments::{Parsed, error, limit};
 use super::document::Value;
@@ -18,28 +20,31 @@ const WORK_PER_MILLISECOND: u64 = 1_000_000;
 const WORK_MAX: u64 = 2_000_000_000;
 const WORK_PER_DOCUMENT: u64 = 4096;
 const WORK_PER_BYTE: u64 = 64;
-/// Only the replicas that owe a reply run a search, so its work counts against the replies of its batch, not against `EntryContext::work`.
+/// This much work counts as one reply byte. Only the replicas that answer the client run a search, so its
+/// work counts against the replies of its batch, not against `EntryContext::work`.
 pub(super) const WORK_PER_REPLY_BYTE: u64 = 64;
 pub(super) const BATCH_WORK_MAX: u64 = WORK_PER_REPLY_BYTE * BATCH_REPLIES_MAX as u64;
-/// The estimate is that of a scan. A query that the planner can answer counts this many times less against its timeout.
+/// The estimate assumes a scan. For a query that the planner can answer from the index, it is divided by this
+/// before it is compared with the timeout.
 const PLANNED_DIVISOR: usize = 16;
 /// The most posting lists that narrow the estimate of one clause.
 const LISTS_MAX: usize = 512;
 
-/// No search counts as more in its batch, so that a single one cannot cost other clients their replies.
+/// The most work that one search counts for in its batch, so that a single search cannot use up the reply
+/// space of other clients.
 pub(super) const SHARE_MAX: u64 = BATCH_WORK_MAX / 3;
 
 /// The work of one search so far.
 #[derive(Default)]
 pub(super) struct Meter {
     spent: Cell<u64>,
-    /// `None` while nothing is refused.
+    /// The work limit, or `None` while there is none.
     limit: Cell<Option<u64>>,
     /// The query's `TIMEOUT`, or 0.
     timeout_ms: Cell<u64>,
     /// The part of the reserved scan that a graph or the planner is expected to save. It does not count against the timeout.
     saved: Cell<u64>,
-    /// What loaded documents have added to the limit.
+    /// The amount by which loaded documents have raised the limit.
     allowed: Cell<u64>,
 }
 
@@ -48,7 +53,7 @@ impl Meter {
         self.spent.get()
     }
 
-    /// Below `level::METERING` a search has no limits.
+    /// Whether a limit is set. Below `level::METERING` a search has none.
     pub fn has_limit(&self) -> bool {
         self.limit.get().is_some()
     }
@@ -62,7 +67,7 @@ impl Meter {
         self.check(self.spent())
     }
 
-    /// Charges work that is yet to be done, unless it is refused.
+    /// Charges work that is yet to be done. If it would exceed a limit, fails without charging.
     pub fn reserve(&self, work: usize) -> Parsed<()> {
         self.check(self.spent().saturating_add(work as u64)).map(|()| self.add(work))
     }
@@ -133,7 +138,7 @@ pub(crate) struct Sizes {
 }
 
 impl Sizes {
-    /// Counts a value in (1) or out (-1).
+    /// Adds a value (`sign` 1) or removes it (-1).
     pub fn count(&mut self, field: usize, value: Value<'_>, sign: isize) {
         let size = match value {
             Value::Terms(terms) => terms.size,
@@ -145,7 +150,8 @@ impl Sizes {
         (*count, *bytes, self.total) = (apply(*count, 1), apply(*bytes, size), apply(self.total, size));
     }
 
-    /// At least the bytes that any `documents` have in a field, and at most twice those of the largest.
+    /// An upper bound of the bytes that any `documents` documents have in a field. It is at most twice the
+    /// bytes of the largest ones.
     fn largest(&self, field: usize, mut documents: usize) -> usize {
         let mut sum = 0;
         for ((_, log), (count, bytes)) in self.buckets.range((field, 0)..(field + 1, 0)).rev() {
@@ -157,7 +163,7 @@ impl Sizes {
     }
 }
 
-/// The posting lists that an estimate has found, and those that it has looked for.
+/// Counts the posting lists that an estimate has found, and the lookups that it has made.
 #[derive(Default)]
 pub(super) struct Lookups {
     lists: usize,
@@ -169,7 +175,7 @@ impl Lookups {
         200 * (self.lists + self.lookups)
     }
 
-    /// The most documents, of `all`, that the postings of a clause let through.
+    /// An upper bound of the documents, out of `all`, that the posting lists of a clause contain.
     pub fn visited(&mut self, index: &Index, node: &Node, all: usize) -> usize {
         self.lookups += if let Node::Tags { tags, .. } = node { tags.len() } else { 1 };
         let len = |field: &usize, stem: &[u8]| {
@@ -208,7 +214,8 @@ impl Lookups {
     }
 }
 
-/// A score reads all text fields of the tested documents, whether they are searched or not.
+/// The number and size of the text fields of the tested documents. Scoring reads all of them, whether they
+/// are searched or not.
 #[derive(Clone, Copy)]
 struct Texts {
     fields: usize,

@@ -30,13 +30,14 @@ impl Coverage {
         coverage
     }
 
-    /// The names of the indexes, each once.
+    /// The names of the indexes that cover a key, each once.
     pub fn of(&self, key: &[u8]) -> impl Iterator<Item = &Arc<[u8]>> {
         let is_indexed = quorate_resp::database::split(key).1 == 0;
         self.matches(key).filter(move |_| is_indexed).map(|at| &self.0[at].index)
     }
 
-    /// Every prefix of a key is also one of the key's predecessor in the sorted list.
+    /// The positions of the prefixes of `key`. Each of them is also a prefix of the key's predecessor in the
+    /// sorted list.
     fn matches(&self, key: &[u8]) -> impl Iterator<Item = usize> {
         let last = self.0.partition_point(|prefix| &prefix.bytes[..] <= key).checked_sub(1);
         let shared =

@@ -1,4 +1,7 @@
-//! [`Dictionary`]: the inverted index of one `TAG` field, or of all `TEXT` fields. Documents name their terms by its ids.
+//! [`Dictionary`]: the inverted index of one `TAG` field, or of all `TEXT` fields. A term is a word or a tag, and documents refer to their terms by the dictionary's ids.
+//!
+//! A term's *postings* are the documents that have it in one field. Its *impacts* are the documents that have
+//! it in any scored field, with its frequencies, for scoring. A *slot* is a document's number in the index.
 
 use super::postings::{ImpactLists, Impacts, Postings};
 use super::score::Form;
@@ -13,33 +16,35 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 const LISTS_PER_PAGE: usize = 512;
-/// After so many changes of postings, the next page of lists is measured again. That costs less than to count each change.
+/// After this many changes of postings, the memory of the next page of lists is measured again. That costs
+/// less than tracking each change.
 const CHANGES_PER_MEASUREMENT: u32 = 1024;
-/// A term's entry in `Dictionary::ids`, and the counters before its text.
+/// The bytes of a term's entry in `Dictionary::ids`, and of the reference counts before its text.
 const ID_BYTES: usize = 36 + 16;
 
 /// A word or a tag.
 pub(super) type Term = Arc<[u8]>;
 
-/// What a saved index has of a term.
+/// The part of a term that a saved index stores.
 #[derive(Clone, Default)]
 pub(super) struct Word {
     /// `None` for an unused id.
     pub text: Option<Term>,
-    /// Set while a field with stemming has the word.
+    /// The id of the word's stem. Set while a field with stemming has the word.
     pub stem: Option<u32>,
 }
 
 #[derive(Clone, Default)]
 struct Lists {
-    /// The words that have it as their stem.
+    /// The number of words that have this term as their stem.
     stemmed: u32,
     is_stopword: bool,
-    /// Its postings in `Dictionary::scored_field` are not the documents in which it counts as a word.
+    /// Whether the term needs its own list of impacts. Otherwise its postings in `Dictionary::scored_field`
+    /// serve as that list, because they hold the same documents.
     has_own_impacts: bool,
     /// Sorted by field.
     uses: SmallVec<[Use; 1]>,
-    /// By `Form`.
+    /// Indexed by `Form`.
     impacts: [Option<Box<ImpactLists>>; 2],
 }
 
@@ -48,9 +53,9 @@ struct Lists {
 struct Use {
     field: u16,
     is_stemmed: bool,
-    /// As a word.
+    /// How often the term occurs in the field as a word.
     occurrences: u64,
-    /// The documents that have it as a stem. Without stemming, a word is its own stem.
+    /// The documents that have the term as a stem. Without stemming, a word is its own stem.
     postings: Postings,
 }
 
@@ -79,7 +84,7 @@ pub(crate) struct Dictionary {
     /// A B-tree, because a hash table would pause the shard when it grows.
     ids: BTreeMap<Term, u32>,
     pub(super) words: Pages<Word>,
-    /// In pages of `LISTS_PER_PAGE`, for the same reason.
+    /// The lists of each id, in pages of `LISTS_PER_PAGE`, so that growing does not pause the shard either.
     lists: Vec<Vec<Lists>>,
     /// All ids are below this.
     pub(super) end: u32,
@@ -88,10 +93,10 @@ pub(crate) struct Dictionary {
     scored_field: Option<usize>,
     /// Invariant: the memory of the terms' texts and of `ids`.
     term_bytes: usize,
-    /// What each page of `lists` referred to when it was last measured, and the sum.
+    /// The heap memory of each page of `lists` when it was last measured. `list_bytes` is the sum.
     page_bytes: Vec<usize>,
     list_bytes: usize,
-    /// It counts the changes of postings, and so tells the page whose turn it is.
+    /// The number of changes of postings so far. It determines which page is measured next.
     changes: u32,
 }
 
@@ -112,12 +117,12 @@ impl Dictionary {
         }
     }
 
-    /// About its memory.
+    /// The approximate memory of the dictionary.
     pub fn bytes(&self) -> usize {
         self.end as usize * (size_of::<Word>() + size_of::<Lists>()) + self.term_bytes + self.list_bytes
     }
 
-    /// Measures the page whose turn it is, and those that have got new terms.
+    /// Measures the next page in rotation, and the pages that have new terms.
     #[cold]
     fn measure(&mut self) {
         let turn = (self.changes / CHANGES_PER_MEASUREMENT) as usize % self.lists.len();
@@ -145,7 +150,7 @@ impl Dictionary {
     fn lists_mut(&mut self, id: u32) -> &mut Lists {
         &mut self.lists[id as usize / LISTS_PER_PAGE][id as usize % LISTS_PER_PAGE]
     }
-    /// Makes room for an id.
+    /// Extends `lists` to hold this id.
     fn reserve(&mut self, id: u32) {
         while self.end <= id {
             if (self.end as usize).is_multiple_of(LISTS_PER_PAGE) {
@@ -186,7 +191,7 @@ impl Dictionary {
         })
     }
 
-    /// The id of a word, which the caller must then `count`.
+    /// Adds a word if it is new, and returns its id. The caller must then `count` it.
     pub fn add(
         &mut self,
         text: &[u8],
@@ -202,7 +207,8 @@ impl Dictionary {
         id
     }
 
-    /// No document may be half counted.
+    /// Records that `stem` is the stem of the word `id`. It must not be called while a document is only
+    /// partly counted.
     fn link_stem(&mut self, id: u32, stem: u32) {
         self.lists_mut(stem).stemmed += 1;
         for id in [id, stem].into_iter().filter(|_| stem != id) {
@@ -213,7 +219,7 @@ impl Dictionary {
         }
     }
 
-    /// Gives an unused id its word.
+    /// Assigns a word to an unused id.
     pub(super) fn restore(&mut self, id: u32, word: Word, is_stopword: &dyn Fn(&[u8]) -> bool) {
         self.reserve(id.max(word.stem.unwrap_or(0)));
         let Some(text) = &word.text else { return self.free.push(id) };
@@ -227,7 +233,8 @@ impl Dictionary {
         self.words.get_mut(id)[0] = word;
     }
 
-    /// Counts the occurrences of a word in a document in or out. Returns whether the field has gained or lost the word.
+    /// Adds the occurrences of a word in a document, or removes them if `occurrences` is negative. Returns
+    /// whether the field has gained or lost the word.
     #[inline]
     pub fn count(
         &mut self,
@@ -263,7 +270,7 @@ impl Dictionary {
         impacts.take_if(|impacts| !is_member && impacts.all.is_empty() && impacts.frequent.is_empty());
     }
 
-    /// Frees a word that was counted out, and its stem, unless they are still in use.
+    /// Frees a word whose occurrences were removed, and its stem, unless they are still in use.
     pub fn collect(&mut self, id: u32) {
         let lists = self.lists_mut(id);
         lists.uses.retain(|it| 0 < it.occurrences || !it.postings.is_empty());

@@ -1,4 +1,4 @@
-//! [`Document`]: what an index keeps of a record. Long texts and exact vectors stay in the record alone.
+//! [`Document`]: the part of a record that a search index keeps. It has one *cell* for each field, with the field's encoded value. Long texts and exact vectors stay in the record alone.
 //!
 //! ```text
 //! data    the start of each field's cell as u32 · cell...
@@ -31,7 +31,8 @@ pub(crate) struct Document {
     pub key: Key,
     pub data: Arc<[u8]>,
     pub deadline: Stamp,
-    /// Of the record that it was read from. All zeros if that record has parts elsewhere.
+    /// A hash of the record that the document was read from. All zeros if that record keeps parts of its
+    /// value in other records.
     pub fingerprint: Fingerprint,
     /// Zero unless the index has the charges of `level::CAPACITY`.
     pub cost: Cost,
@@ -59,7 +60,7 @@ impl Document {
     }
 }
 
-/// Empty `data` has only empty cells.
+/// The cell of a field. Empty `data` has only empty cells.
 #[inline]
 pub(super) fn cell(data: &[u8], field: usize) -> &[u8] {
     let start =
@@ -78,22 +79,22 @@ pub(crate) enum Value<'a> {
     /// Like `Missing`, except to `ismissing`.
     Null,
     Terms(Terms<'a>),
-    /// Not empty.
+    /// At least one number.
     Numbers(Numbers<'a>),
-    /// It is in the field's column.
+    /// The vector itself is in the field's column.
     Vector,
 }
 
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Terms<'a> {
     pub count: usize,
-    /// What `cost::Sizes` counts.
+    /// The size that `cost::Sizes` counts for this value.
     pub size: usize,
-    /// Of all strings, if they are long.
+    /// A digest of all the field's strings, if they are long.
     pub digest: Option<&'a Fingerprint>,
     /// The first string as it was written.
     pub first: First<'a>,
-    /// That string is not an element of an array.
+    /// Whether that string is a plain value instead of an element of an array.
     pub is_plain: bool,
     ids: &'a [u8],
 }
@@ -120,7 +121,7 @@ impl<'a> Numbers<'a> {
     pub fn iter(self) -> impl Iterator<Item = f64> + 'a {
         self.0.iter().map(|bytes| f64::from_le_bytes(*bytes))
     }
-    /// Those of a `GEO` field.
+    /// The numbers of a `GEO` field, as points.
     pub fn points(self) -> impl Iterator<Item = [f64; 2]> + 'a {
         self.0.as_chunks::<2>().0.iter().map(|point| point.map(f64::from_le_bytes))
     }
@@ -150,7 +151,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Other values have none.
+    /// The terms of this value. Empty for other kinds of values.
     #[inline]
     pub fn terms(self) -> Terms<'a> {
         if let Value::Terms(terms) = self { terms } else { Terms::default() }

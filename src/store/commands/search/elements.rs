@@ -1,4 +1,4 @@
-//! [`Vector`]: a vector of a document or a query, decoded, and its exact distances.
+//! [`Vector`]: decodes the vector of a document or a query, and computes exact distances.
 
 use super::schema::VectorOptions;
 use quorate_learn::distance::{Kernel, Metric, normalize, truncate};
@@ -29,7 +29,8 @@ pub(super) const ELEMENTS: &[(&str, Element)] = &[
 #[derive(Default)]
 pub(crate) struct Vector {
     pub singles: Vec<f32>,
-    /// Empty unless the field `is_double`. Then `singles` are not compared.
+    /// Empty unless the field has `is_double` set, in which case these values are compared instead of
+    /// `singles`.
     pub doubles: Box<[f64]>,
 }
 
@@ -124,7 +125,7 @@ impl VectorOptions {
     }
 }
 
-/// Like `Kernel::distance`.
+/// Like `Kernel::distance`, in double precision.
 fn double_distance(metric: Metric, a: &[f64], b: &[f64]) -> f64 {
     let distance = match metric {
         Metric::L2 => sum(a, b, |a, b| (a - b) * (a - b)),

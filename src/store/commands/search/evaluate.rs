@@ -1,4 +1,4 @@
-//! [`Evaluator`]: decides whether a document matches a query, and scores it.
+//! [`Evaluator`]: decides whether a document matches a query, and scores it. A *slot* is a document's number in the index, and a *probe* is a query vector.
 
 use super::document::{Document, Value};
 use super::geo;
@@ -44,7 +44,7 @@ impl Evaluator<'_> {
         self.index.document(slot).and_then(test).is_some()
     }
 
-    /// What the code of a document's vector says of its distance.
+    /// A lower and an upper bound of a document's distance from a probe, computed from its quantised vector.
     pub fn bounds(self, probe: usize, slot: u32) -> Option<[f64; 2]> {
         let probe = &self.query.probes[probe];
         let vectors = self.index.vectors(probe.field)?;
@@ -67,7 +67,8 @@ impl Evaluator<'_> {
         })
     }
 
-    /// Without `SCORES`, the number has no meaning.
+    /// Returns the document's score if it matches the clause. Without `SCORES`, the returned number has no
+    /// meaning.
     fn test<const SCORES: bool>(
         self,
         node: &Node,
@@ -278,7 +279,8 @@ impl Evaluator<'_> {
     }
 }
 
-/// Empty values are always indexed, but a pattern finds them only where it does in Redis.
+/// Whether a pattern may match this term. Empty values are always indexed, but a pattern finds them only
+/// where it does in Redis.
 fn can_expand_to(pattern: &Pattern, term: &[u8], field: &Field) -> bool {
     match (field.kind, pattern) {
         _ if field.is_legacy => true,

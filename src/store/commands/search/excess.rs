@@ -1,7 +1,10 @@
-//! The limits on what one document gives an index, which reads it in one step.
+//! The limits on the size of one document in a search index. They are needed because an index reads a
+//! document in one uninterrupted step.
 //!
-//! From `level::ATOMICITY` on, they hide no document. A write or a new index that would pass them is refused. A larger document that was
-//! stored earlier is indexed up to `READ_BYTES_MAX`, and beyond that the searches of its index fail. Changing a limit needs a new level.
+//! From `level::ATOMICITY` on, the limits never silently leave a document out of an index. A write or a new
+//! index that would exceed them is refused. A larger document that was stored earlier is indexed if it has at
+//! most `READ_BYTES_MAX` bytes, and otherwise the searches of its index fail. Changing a limit needs a new
+//! feature level.
 
 use super::arguments::{limit, quoted};
 use super::containment::contain;
@@ -15,15 +18,16 @@ use crate::table::Table;
 use crate::table::record::{Record, View};
 use quorate_core::base::{Stamp, level};
 
-/// The bytes of a document's indexed values.
+/// The most bytes that a document's indexed values may have.
 pub(super) const INDEXED_BYTES_MAX: usize = 4 << 20;
 pub(super) const READ_BYTES_MAX: usize = if cfg!(test) { 8 << 20 } else { 64 << 20 };
-/// What a JSON value other than a string counts as.
+/// The bytes that a JSON value other than a string counts as.
 const SCALAR_BYTES: usize = 4;
-/// It leaves room for the visit that each segment of each path costs.
+/// An estimate of path visits up to this is certain to be within `VISITS_MAX`. The margin covers the visit
+/// that each segment of each path costs.
 const SAFE_VISITS_MAX: usize = VISITS_MAX * 3 / 4;
 
-/// What the fields of one document have taken so far.
+/// The bytes and path visits that the fields of one document have used so far.
 pub(super) struct Allowance {
     pub bytes: usize,
     pub visits: usize,
@@ -54,7 +58,7 @@ impl Allowance {
         self.check(more).map(|()| self.bytes += more)
     }
 
-    /// Charges what a path has selected for one field.
+    /// Charges the values that a path has selected for one field.
     pub fn charge_json(&mut self, selected: &[&Json]) -> Result<(), String> {
         let (mut count, mut bytes) = (0, 0);
         for value in flattened(selected) {
@@ -65,13 +69,13 @@ impl Allowance {
     }
 }
 
-/// The bytes that a hash gives an index. `get` looks up a field.
+/// The total bytes of a hash's indexed values. `get` looks up a field.
 pub(super) fn hash_bytes<'a>(schema: &Schema, get: impl Fn(&[u8]) -> Option<&'a [u8]>) -> usize {
     let values = schema.fields.iter().filter_map(|field| get(&field.attribute.identifier));
     values.map(|stored| Value::of(stored, level::GROUPS).len()).sum()
 }
 
-/// False if no JSON text of this length can pass a limit.
+/// False if no JSON text of this length can exceed a limit.
 fn may_json_exceed(schema: &Schema, len: usize) -> bool {
     // A value takes at least two bytes of text, so this bounds the indexed bytes too.
     let paths = schema.fields.iter().flat_map(|field| &field.attribute.path);
@@ -79,7 +83,7 @@ fn may_json_exceed(schema: &Schema, len: usize) -> bool {
     factor.is_none_or(|factor| SAFE_VISITS_MAX < factor * len)
 }
 
-/// Whether a JSON document, whose text has `len` bytes, passes a limit.
+/// Whether a JSON document, whose text has `len` bytes, exceeds a limit.
 pub(super) fn json_exceeds<'j>(schema: &Schema, len: usize, root: impl FnOnce() -> Option<&'j Json>) -> bool {
     let Some(root) = may_json_exceed(schema, len).then(root).flatten() else { return false };
     let mut allowance = Allowance::new(INDEXED_BYTES_MAX);
@@ -90,7 +94,8 @@ pub(super) fn json_exceeds<'j>(schema: &Schema, len: usize, root: impl FnOnce() 
     contain(|| schema.fields.iter().flat_map(|field| &field.attribute.path).any(exceeds)).unwrap_or(false)
 }
 
-/// False if a record, which may be a stub, is within the limits whatever its contents are.
+/// False if a record is within the limits whatever its contents are. The record may be a stub whose value is
+/// on disk.
 pub(super) fn may_exceed(schema: &Schema, table: &Table, record: &Record) -> bool {
     match record.cached_view() {
         _ if !schema.takes(record) => false,
@@ -101,7 +106,7 @@ pub(super) fn may_exceed(schema: &Schema, table: &Table, record: &Record) -> boo
     }
 }
 
-/// Whether a record, expired or not, passes a limit.
+/// Whether a record, expired or not, exceeds a limit.
 pub(super) fn exceeds(schema: &Schema, table: &Table, record: &Record) -> bool {
     if !may_exceed(schema, table, record) {
         return false;

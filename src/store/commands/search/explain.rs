@@ -10,10 +10,11 @@ use super::text::Pattern;
 use std::fmt::Write;
 use std::ops::Bound;
 
-/// Of a longer list, the tree shows only the beginning.
+/// The query tree shows at most this many items of a list.
 const LISTED_MAX: usize = 16;
 
-/// The names and values with which a partition describes a search. The counts of a finished one depend on the replica.
+/// The names and values with which a partition describes a search. `has_counts` adds the counts of a finished
+/// search, which depend on the replica.
 pub(super) fn figures(evaluator: Evaluator<'_>, progress: &Progress, has_counts: bool) -> Vec<u8> {
     let mut out = Vec::new();
     let mut add = |name: &str, value: &dyn ToString| {

@@ -11,7 +11,8 @@ use std::cmp::Ordering;
 
 const DEPTH_MAX: usize = 64;
 
-/// From the loosest to the tightest. Within a level, a longer symbol comes before its prefix.
+/// The binary operators by precedence, from the loosest to the tightest. Within one precedence, a longer
+/// symbol comes before its prefix.
 const OPERATORS: &[&[(&str, Binary)]] = &[
     &[("||", Binary::Logic(true))],
     &[("&&", Binary::Logic(false))],
@@ -30,7 +31,7 @@ const OPERATORS: &[&[(&str, Binary)]] = &[
         ("%", Binary::Compute(|a, b| a % b)),
     ],
 ];
-/// The level of `OPERATORS` that `!` applies to: `!a == b` is `!(a == b)`.
+/// The precedence in `OPERATORS` that `!` applies to: `!a == b` is `!(a == b)`.
 const COMPARISONS: usize = 2;
 /// Only functions that give the same bits on every system.
 const FUNCTIONS: &[(&str, Unary)] = &[
@@ -94,7 +95,8 @@ impl Cell {
         }
     }
 
-    /// Processors differ in the sign of the NaN that they produce.
+    /// A number, with NaN and zero normalised, because processors differ in the sign of the NaN that they
+    /// produce.
     pub fn of(number: f64) -> Cell {
         Cell::Number(if number.is_nan() { f64::NAN.abs() } else { number + 0.0 })
     }
@@ -169,7 +171,7 @@ impl Binary {
     }
 }
 
-/// Instructions for a stack, so that a long chain of operators needs no recursion.
+/// An expression compiled for a stack machine, so that a long chain of operators needs no recursion.
 pub(super) struct Expression {
     program: Vec<Instruction>,
     is_legacy: bool,
@@ -177,13 +179,13 @@ pub(super) struct Expression {
 
 enum Instruction {
     Constant(Cell),
-    /// A position in the row.
+    /// Pushes the value at this position in the row.
     Cell(usize),
     Unary(Unary),
     Binary(Binary),
-    /// With this many arguments.
+    /// Calls a function with this many arguments.
     Call(Function, usize),
-    /// Goes on at `end` if the left operand of a logical operator decides it.
+    /// Jumps to `end` if the left operand of a logical operator decides the result.
     Shortcut {
         decisive: bool,
         end: usize,
@@ -191,7 +193,7 @@ enum Instruction {
 }
 
 impl Expression {
-    /// `resolve` gives the position in a row of the value with a name.
+    /// Compiles an expression. `resolve` maps a property's name to its position in a row.
     pub fn parse(
         text: &[u8],
         is_legacy: bool,

@@ -1,4 +1,5 @@
-//! The functions of expressions from feature level 4 on: on dates, texts and points. Dates are Unix times in seconds, in UTC.
+//! The functions on dates, texts and points that `FT.AGGREGATE` expressions have from feature level 4 on.
+//! Dates are Unix times in seconds, in UTC.
 
 use super::arguments::{Parsed, limit, quoted, short_number_text};
 use super::cost::Meter;
@@ -8,7 +9,8 @@ use std::borrow::Cow;
 use time::{Date, OffsetDateTime};
 
 const TEXT_BYTES_MAX: usize = 1 << 20;
-/// The rows keep the texts that they make. At this price, the limit on work bounds their memory.
+/// The work that each byte of a function's result costs. The rows keep these results, and at this price the
+/// limit on work bounds their memory.
 const WORK_PER_BYTE: usize = 32;
 
 #[derive(Clone, Copy)]
@@ -20,7 +22,7 @@ pub(super) enum Function {
 }
 use Function::{Date as OfDate, Number, Other};
 
-/// The name, the least and the most arguments, and the function.
+/// For each function: its name, the minimum and maximum number of arguments, and its implementation.
 pub(super) const ALL: &[(&str, usize, usize, Function)] = &[
     ("log", 1, 1, Number(libm::log)),
     ("log2", 1, 1, Number(libm::log2)),
@@ -95,7 +97,7 @@ fn text(cell: &Cell) -> Option<Cow<'_, [u8]>> {
     }
 }
 
-/// The bytes of a format, each with whether a `%` precedes it. `%F` and `%T` are spelled out.
+/// The bytes of a format, each with whether a `%` precedes it. `%F` and `%T` are expanded.
 fn directives(format: &[u8]) -> Vec<(bool, u8)> {
     let (mut all, mut bytes) = (Vec::new(), format.iter());
     while let Some(byte) = bytes.next() {

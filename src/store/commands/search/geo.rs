@@ -54,7 +54,7 @@ pub(super) fn cell([longitude, latitude]: Point) -> i64 {
     (((latitude + 90.0) * BANDS_PER_DEGREE) as i64) << 32 | ((longitude + 180.0) * STEPS_PER_DEGREE) as i64
 }
 
-/// Ranges that have the cells of all points within `radius` meters.
+/// Ranges of `cell` keys that cover all points within `radius` meters.
 pub(super) fn cells([longitude, latitude]: Point, radius: f64) -> Vec<RangeInclusive<i64>> {
     let angle = (radius / EARTH_RADIUS * 1.000_001 + 1e-7).min(std::f64::consts::PI);
     let [south, north] = [-angle, angle].map(|angle| (latitude + angle.to_degrees()).clamp(-90.0, 90.0));

@@ -1,6 +1,10 @@
-//! [`Index`]: the contents of one index, derived from the records.
+//! [`Index`]: the contents of one search index, derived from the records.
 //!
-//! Each document has a *slot*, a small number that is reused. Slots depend on a replica's history, so no reply may depend on them.
+//! Each document has a *slot*, a small number that is reused. Slots depend on a replica's history, so no
+//! reply may depend on them.
+//!
+//! A new index is filled by a *scan* of all records. It can first *adopt* the contents of a saved or replaced
+//! index, which the scan then only has to verify.
 
 use super::Budget;
 use super::account::{Account, Cost};
@@ -23,24 +27,25 @@ use quorate_learn::nearest::Pages;
 use std::collections::{BTreeMap, BTreeSet, VecDeque, btree_map};
 use std::sync::Arc;
 
-/// A search that has missed more changes than the journal holds begins again. Within these limits, it holds one for each slot.
+/// The bounds of the journal's length. Between them, it holds as many changes as there are slots. A search
+/// that has missed more changes than the journal holds begins again.
 const JOURNAL_MIN: usize = 1 << 10;
 const JOURNAL_MAX: usize = 16 << 10;
-/// After this many panics that each took a rebuild, an index gives up until the node restarts.
+/// After this many panics that each caused a rebuild, an index stays unusable until the node restarts.
 const REBUILDS_MAX: usize = 16;
 const INTERNAL_ERROR: &str = "indexing failed with an internal error; see the node's log";
-/// A document takes about this much besides its key, its cells and its place in `Index::documents`.
+/// The approximate bytes of a document besides its key, its cells and its entry in `Index::documents`.
 const DOCUMENT_BYTES: usize = 96;
-/// About what a failure, a deadline and a document's entry in the account take.
+/// The approximate bytes of a failure, of a deadline, and of a document's entry in the account.
 const FAILURE_BYTES: usize = 180;
 const DEADLINE_BYTES: usize = 48;
 const CHARGE_BYTES: usize = 42;
 
 pub(crate) struct Index {
-    /// Tells an index from an earlier one of the same name.
+    /// Distinguishes an index from an earlier one of the same name.
     pub id: u64,
     pub schema: Arc<Schema>,
-    /// `None` below `level::METERING`.
+    /// What the index is charged against the memory limit. `None` below `level::METERING`.
     pub account: Option<Account>,
     pub slots: BTreeMap<Key, u32>,
     /// The slots that have a document.
@@ -53,30 +58,30 @@ pub(crate) struct Index {
     pub columns: Columns,
     /// The documents that cannot be indexed.
     pub failures: BTreeMap<Key, Failure>,
-    /// Those of them that pass a limit of `excess`.
+    /// The keys among `failures` that exceed one of the limits in `excess`.
     excessive: BTreeSet<Key>,
-    /// The bytes of values that it reads of a document.
+    /// The most bytes of values that the index reads from one document.
     bytes_max: usize,
     /// The documents whose insertion has panicked. They are left out until they change.
     quarantined: BTreeSet<Key>,
-    /// These count panics on this replica alone.
+    /// This and `failed_searches` count panics on this replica alone.
     pub rebuilds: usize,
     pub failed_searches: usize,
     /// When documents and failures must be read again. An expired record or field is invisible long before the table reports its removal.
     deadlines: BTreeSet<(Stamp, Key)>,
     /// The first bucket that the initial scan has not read.
     pub next_bucket: usize,
-    /// The documents of a saved index or of a replaced state that the scan has not found in the records.
+    /// The adopted documents that the scan has not yet found in the records.
     pub unverified: Slots,
-    /// A panic has emptied it since the scan last looked.
+    /// Whether a panic has emptied the index since the scan last checked.
     pub has_restarted: bool,
-    /// What is deleted by now must not be saved.
+    /// Whether deleted vectors must be erased before the index is saved again.
     pub must_erase: bool,
-    /// Its graphs have not yet caught up with the initial scan.
+    /// Whether the index's vector graphs have not yet caught up with the initial scan.
     pub is_new: bool,
-    /// About the nanoseconds of work that a restart would repeat.
+    /// The approximate nanoseconds of work that a restart would repeat.
     pub unsaved_work: usize,
-    /// The slots of the latest changes, by which a running search catches up.
+    /// The slots of the latest changes, which a running search uses to catch up.
     journal: VecDeque<u32>,
     /// The number of changes so far.
     pub version: u64,
@@ -87,7 +92,7 @@ pub(crate) struct Index {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum IndexUsage {
     Unused,
-    /// It stays empty until one does.
+    /// The index has been emptied to save memory, and stays empty until a command reads it.
     Suspended,
     Used,
 }
@@ -152,7 +157,7 @@ impl Index {
     pub fn document(&self, slot: u32) -> Option<&Document> {
         self.documents.get(slot)?[0].as_ref()
     }
-    /// That of a `TAG` or `TEXT` field.
+    /// The dictionary of a `TAG` or `TEXT` field.
     #[inline]
     pub fn dictionary(&self, field: usize) -> &Dictionary {
         self.columns.dictionary(field)
@@ -168,7 +173,7 @@ impl Index {
         self.columns.all.iter_mut().filter_map(|column| column.vectors.as_deref_mut())
     }
 
-    /// The slots that changed after `version`. `None` if they are too many to tell.
+    /// The slots that changed after `version`. `None` if the journal no longer has them all.
     pub fn changes_since(&self, version: u64) -> Option<impl Iterator<Item = u32>> {
         let skipped = self.journal.len().checked_sub(self.version.checked_sub(version)? as usize)?;
         Some(self.journal.range(skipped..).copied())
@@ -184,13 +189,14 @@ impl Index {
         (documents + self.key_bytes + self.columns.bytes()) as u64
     }
 
-    /// Returns the contents, to be freed.
+    /// Empties the index until a command reads it. Returns the contents, for the caller to free.
     pub fn suspend(&mut self) -> Index {
         let empty = Index::new(self.id, self.schema.clone(), self.account.take());
         std::mem::replace(self, Index { usage: IndexUsage::Suspended, ..empty })
     }
 
-    /// Begins with the contents of an index of the same definition, which the scan then compares with the records.
+    /// Takes over the contents of an index with the same definition. The scan then compares them with the
+    /// records.
     pub fn adopt(&mut self, other: Index) {
         let mut columns = other.columns;
         columns.schema = self.schema.clone();
@@ -212,7 +218,8 @@ impl Index {
         };
     }
 
-    /// Applies the limits of `level::ATOMICITY`. The documents that the old ones have left out count as changed.
+    /// Applies the higher size limit of `level::ATOMICITY`. The documents that the old limit has left out are
+    /// marked as changed.
     pub fn raise_limit(&mut self, table: &mut Table) {
         if std::mem::replace(&mut self.bytes_max, READ_BYTES_MAX) < READ_BYTES_MAX {
             table.changes_mut().keys.extend(self.excessive.iter().map(|key| (key[..].into(), Change::Value)));
@@ -232,7 +239,7 @@ impl Index {
         self.usage == IndexUsage::Suspended || self.next_bucket == table.bucket_count()
     }
 
-    /// Whether it has every record as of `now`, apart from the changed keys.
+    /// Whether the index has every record as of `now`, apart from the changed keys.
     pub fn is_built(&self, table: &Table, now: Stamp) -> bool {
         self.is_scanned(table) && self.outdated_key(now).is_none()
     }
@@ -257,7 +264,7 @@ impl Index {
             .or_else(expired)
     }
 
-    /// After the scan, removes the documents that it has not found and those that have expired.
+    /// After the scan, removes the documents that the scan has not found and those that have expired.
     pub fn tidy(&mut self, table: &Table, now: Stamp, budget: &mut Budget) {
         while let Some(key) = self.outdated_key(now).filter(|_| !budget.is_spent()).cloned() {
             // An adopted index has forgotten its failures, but not their deadlines.
@@ -268,18 +275,19 @@ impl Index {
         }
     }
 
-    /// The slot of the document that was read from an equal record. That may be a stub.
+    /// The slot of the document that was read from an equal record. `record` may be a stub whose value is on
+    /// disk.
     pub fn slot_of_equal(&self, record: &Record) -> Option<u32> {
         let slot = *self.slots.get(record.key())?;
         (fingerprint(record) == self.document(slot).map(|document| document.fingerprint)).then_some(slot)
     }
 
-    /// The charge of the record, if the index knows it.
+    /// The record's memory charge, if the index has it from an equal record.
     pub fn saved_cost(&self, record: &Record) -> Option<Cost> {
         Some(self.document(self.slot_of_equal(record)?)?.cost).filter(|cost| *cost != Cost::default())
     }
 
-    /// The scan has found this record.
+    /// Indexes or verifies a record that the scan has found.
     pub fn visit(&mut self, table: &Table, now: Stamp, record: &Record, budget: &mut Budget) {
         let Some(slot) = self.slot_of_equal(record) else {
             return self.read(table, now, record.key(), budget);
@@ -294,7 +302,7 @@ impl Index {
         self.usage != IndexUsage::Suspended && (table.place(key).bucket as usize) < self.next_bucket
     }
 
-    /// Follows a change of the record of `key`.
+    /// Updates the index after a change of the record of `key`.
     pub fn update(&mut self, table: &Table, now: Stamp, key: &[u8], change: Change, budget: &mut Budget) {
         if !self.follows(table, key) {
             return;
@@ -344,7 +352,8 @@ impl Index {
                 || Some((Err(Invalid { field: None, reason: INTERNAL_ERROR.into() }), Cost::default()));
             let (inputs, cost) = read.unwrap_or_else(failed)?;
             budget.spend(2 * allowance.bytes + 10 * parsed);
-            // A saved index must not bring a large document back while older entries are replayed.
+            // A large document gets no fingerprint, so that a saved index cannot bring it back while entries
+            // of an older feature level are replayed.
             let fingerprint = fingerprint(record).filter(|_| allowance.bytes <= INDEXED_BYTES_MAX);
             let (deadline, fingerprint) = (next_expiry(table, record, now), fingerprint.unwrap_or_default());
             Some(Reading { inputs, deadline, fingerprint, cost, is_excessive: allowance.is_exceeded })

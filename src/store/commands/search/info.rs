@@ -1,4 +1,5 @@
-//! The reply to `FT.INFO`. Where replicas compare it, it has only numbers that follow from the records.
+//! Writes the reply to `FT.INFO`. Where replicas compare their replies, it has only numbers that follow from
+//! the records.
 //!
 //! `index_definition` is a flat array in RESP3 too. `num_terms` counts a term once for each partition.
 
@@ -90,7 +91,7 @@ fn write_definition(reply: &mut Reply<'_>, schema: &Schema) {
     text(reply, "default_score", number_text(schema.score).as_bytes());
 }
 
-/// The progress of the first build. The graphs take most of its time.
+/// The progress of the first build, from 0 to 1. The vector graphs take most of the build's time.
 fn indexed_share(index: &Index, table: &Table, pending: usize) -> f64 {
     let graphs = index.all_vectors().filter(|vectors| vectors.options.has_graph()).count();
     let waiting =

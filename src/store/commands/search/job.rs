@@ -1,4 +1,4 @@
-//! [`Job`]: a search that runs in bounded steps, and then writes its reply.
+//! [`Job`]: a search that runs in bounded steps, and then writes its reply. A *slot* is a document's number in the index, and a *cold* record is one that is only on disk.
 
 use super::Budget;
 use super::aggregate::Pipeline;
@@ -23,21 +23,23 @@ use quorate_core::limits::REPLY_BYTES_MAX;
 use quorate_resp::Op;
 use quorate_resp::batch::Args;
 
-/// What a search of the graph is charged for each candidate.
+/// The work that a search of a vector graph is charged for each candidate.
 const GRAPH_COST: usize = 8000;
-/// The documents that an aggregation fetches at a time.
+/// The number of documents that an aggregation fetches at a time.
 const ROWS_FETCHED_MAX: usize = 1024;
-/// The results whose documents are fetched for the reply, up to the size of a reply. Further ones are read while the store waits.
+/// The most results whose documents are prefetched for the reply. Prefetching also stops at the size limit of
+/// a reply. Further documents are read while the store waits.
 const RESULTS_FETCHED_MAX: usize = 16 << 10;
 
 pub(super) struct Job {
     request: Parsed<Request>,
     pub level: u64,
     parse_work: u64,
-    /// The work of parsing and of an exact scan, once the job was admitted at this version of the index.
+    /// The estimated work of parsing and of an exact scan, and the version of the index at which the job was
+    /// admitted with that estimate.
     estimate: Option<(u64, u64)>,
     pub index_id: u64,
-    /// The result must be equal on all replicas.
+    /// Whether the result must be equal on all replicas.
     pub is_exact: bool,
     progress: Option<Progress>,
     partial: Option<Partial>,
@@ -66,7 +68,7 @@ impl Job {
         }
     }
 
-    /// What the job is expected to take from the work of its batch.
+    /// The amount of its batch's work limit that the job is expected to use.
     pub fn work(&self) -> u64 {
         self.estimate.filter(|_| self.is_exact).map_or(self.parse_work, |(work, _)| work.min(SHARE_MAX))
     }
@@ -75,7 +77,7 @@ impl Job {
         self.progress.as_ref().map_or(0, |progress| progress.hits.len())
     }
 
-    /// That of the cold values which it has asked for.
+    /// Whether the cold values that the job has requested have arrived.
     pub fn readiness(&self) -> Readiness {
         self.records.readiness()
     }
@@ -113,7 +115,8 @@ impl Job {
             }
             Output::Pipeline(pipeline) if !pipeline.reads_records(&index.schema, false) => return true,
             Output::Pipeline(pipeline) => {
-                // Where replicas compare their work, it must be counted in one piece.
+                // An exact search skips this, because all replicas must count the same work, and so must read
+                // the rows in one go.
                 if !self.is_exact
                     && RESULTS_FETCHED_MAX / 4 < progress.hits.len()
                     && pipeline.reads_records(&index.schema, true)
@@ -142,7 +145,7 @@ impl Job {
         Ok(request)
     }
 
-    /// Does the rest of the search, and writes the reply. `args` are those of `new`.
+    /// Finishes the search, and writes the reply. `args` are the same as for `new`.
     pub fn answer(mut self, args: Args<'_>, index: &Index, table: &Table, reply: &mut Reply<'_>) -> Outcome {
         let (meter, progress, partial) = (&Meter::default(), self.progress.take(), self.partial.take());
         self.records.defers.set(false);
@@ -168,7 +171,8 @@ impl Job {
                 },
             }
         });
-        // Other searches run on one replica only, and a graph may have spared them the scan.
+        // Only exact searches are charged. Others run on one replica only, and a graph may have spared them
+        // the scan.
         if self.is_exact && level::METERING <= self.level {
             reply.spent += (meter.spent().min(SHARE_MAX) / WORK_PER_REPLY_BYTE) as usize;
         }
@@ -181,7 +185,7 @@ impl Job {
     }
 }
 
-/// Reads what an aggregation computes with from cold documents. Returns true when that is done.
+/// Reads the values that an aggregation's steps need from cold documents. Returns true when that is done.
 fn read_rows(
     evaluator: Evaluator<'_>,
     pipeline: &Pipeline,
@@ -220,7 +224,8 @@ fn read_rows(
     }
 }
 
-/// Runs the steps again after level 4 has refused them. Both attempts count against the same limits.
+/// Runs the aggregation steps again by the rules of feature level 3, after those of level 4 have refused
+/// them. Both attempts count against the same limits.
 fn aggregate_at_level_3(
     args: Args<'_>,
     reply: &mut Reply<'_>,
@@ -238,7 +243,8 @@ fn aggregate_at_level_3(
     pipeline.write(reply, context, pipeline.run(context, matches).map_err(|_| refusal)?)
 }
 
-/// The total of the reply, and the slots of the best hits in their final order. `second` is `Rank::second`.
+/// Returns the total of the reply, and the slots of the best hits in their final order. `second` gives a
+/// hit's rank for a request that ranks twice (see `Rank::second`).
 pub(super) fn arrange(
     request: &Request,
     (total, mut hits): (usize, Vec<Hit>),

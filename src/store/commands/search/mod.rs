@@ -1,17 +1,32 @@
 //! Secondary indexes over hashes and JSON documents, and the `FT.*` commands.
 //!
-//! Only the definitions of indexes are replicated. Their contents, in [`Search`], are derived from the records: the table reports changed
-//! keys (`changes`), background steps read them, and a command first reads those that are left. So an index sees every write, and its
-//! replies depend on the records alone. The exception is the graph of a vector field, which is never used where replicas compare replies.
+//! Only the definitions of indexes are replicated. Their contents, in [`Search`], are derived from the
+//! records: the table reports changed keys (`changes`), background steps index them, and a command first
+//! indexes those that are left. So an index sees every write, and its replies depend on the records alone.
+//! The exception is the HNSW graph of a vector field, which is never used where replicas compare replies.
 //!
-//! - An index: `schema`, `index`, `document`, `columns`, `dictionary`, `postings`, `vectors`. `source`, `text` and `elements` turn a
-//!   record into its values, and `scan` finds the records. `saved` is its file, and `background` the work for other threads.
-//! - A search: `request`, `tokens`, `parser`, `query`; then `job` and `progress` test and `rank` what `select` and `sources` yield, with
-//!   `evaluate`, `score` and `records`; then `results` or `explain`.
-//! - `FT.AGGREGATE`: `aggregate`, `reducers`, `expression`, `functions`. `geo`: points on the earth. `aliases`: other names of indexes.
-//! - `account` and `admission` count indexes against the limits on memory and work. `excess` has the limits on one document.
-//!   `coverage` finds the indexes of a key.
-//! - `prepare` lets the host run searches in bounded steps, and `cost` limits their work. `partitions` spreads an index over groups.
+//! Terms used here:
+//!
+//! - The *host* is the agent that drives the store, and runs its background work.
+//! - An index's *account* adds up its *charges*, the estimated bytes that it counts against the memory limit.
+//!   Until a document has been read, an upper *bound* stands in for its charge.
+//! - A *pass* is a scan of all keys, for the accounts or for the contents of indexes.
+//! - A *cold* value is only on disk.
+//!
+//! The modules:
+//!
+//! - An index: `schema`, `index`, `document`, `columns`, `dictionary`, `postings`, `vectors`. `source`,
+//!   `text` and `elements` turn a record into its values, and `scan` finds the records. `saved` is its file,
+//!   and `background` the work for other threads.
+//! - A search: `request`, `tokens`, `parser` and `query` parse it. `select` and `sources` yield candidates.
+//!   `job`, `progress` and `rank` test and order them, using `evaluate`, `score` and `records`. `results` or
+//!   `explain` writes the reply.
+//! - `FT.AGGREGATE`: `aggregate`, `reducers`, `expression`, `functions`. `geo`: points on the earth.
+//!   `aliases`: other names of indexes.
+//! - `account` and `admission` count indexes against the limits on memory and work. `excess` has the limits
+//!   on one document. `coverage` finds the indexes of a key.
+//! - `prepare` lets the host run searches in bounded steps, and `cost` limits their work. `partitions`
+//!   spreads an index over groups.
 
 mod account;
 mod admission;
@@ -91,79 +106,84 @@ use scan::{Pass, Scan};
 use schema::Schema;
 use std::sync::Arc;
 
-/// About how long a step takes, in nanoseconds.
+/// The approximate duration of one background step, in nanoseconds.
 const STEP_NANOSECONDS: usize = 256 << 10;
-/// With more changed keys than this, an entry reads some itself. A host that prepares its entries keeps far fewer.
+/// With more unindexed keys than this, an entry indexes some itself. A host that prepares its entries keeps
+/// far fewer.
 const CHANGES_MAX: usize = 64 << 10;
-/// The changed keys whose cold records are fetched at a time.
+/// The number of changed keys whose cold records are fetched at a time.
 const CHANGES_FETCHED_MAX: usize = 256;
 /// An index with more documents or KiB than this is left to the host to free.
 const FREED_AT_ONCE_MAX: usize = 256;
-/// What the host does not take is freed here, beyond this many objects.
+/// The most objects that wait for the host to free them. Further ones are freed at once.
 const GARBAGE_MAX: usize = 1024;
-/// Indexes that no memory limit bounds may take this much before the unused ones are suspended.
+/// The bytes that indexes without a memory limit may take before the unused ones are suspended.
 const UNCHARGED_BYTES_MIN: u64 = if cfg!(test) { 4 << 20 } else { 256 << 20 };
 const UNCHARGED_BYTES_PER_RECORD_BYTE: u64 = 32;
 
 /// The indexes of one group.
 #[derive(Default)]
 pub(crate) struct Search {
-    /// Invariant: one for each stored definition.
+    /// Invariant: one index for each stored definition.
     pub(crate) indexes: SortedMap<Box<[u8]>, Index>,
     coverage: Coverage,
     next_id: u64,
-    /// There are indexes, and they have accounts. That follows from the stored definitions.
+    /// Whether there are indexes with accounts. That follows from the stored definitions.
     pub is_charged: bool,
-    /// Some index lacks the charges of `level::CAPACITY`.
+    /// Whether some index still has the higher charges from before `level::CAPACITY`.
     has_old_charges: bool,
     /// The pass that some account may not have finished.
     account_pass: Option<Pass>,
-    /// The part of `Table::index_bytes` that is bounds.
+    /// The part of `Table::index_bytes` that consists of upper bounds instead of exact charges.
     pub(crate) bounds: u64,
-    /// Those have nearly caused a refusal.
-    has_doubted: Cell<bool>,
+    /// Set when the bounds have nearly caused a refusal. The next write then replaces them with exact
+    /// charges.
+    needs_exact_charges: Cell<bool>,
     /// The host expects that the next entry needs the exact charges.
     pub(crate) is_tight: bool,
-    /// The memory limit of the running entry. A transaction hides it from its steps.
+    /// The memory limit of the running entry. It is copied here because a transaction hides the limit from
+    /// its commands.
     pub(crate) memory_max: u64,
-    /// The running entry refuses a write that passes the limits of `excess`.
+    /// Whether the running entry refuses a write that exceeds the limits in `excess`.
     pub(crate) refuses_excess: bool,
     /// The costs of the JSON documents that are being stored, in the order of `coverage`. It saves parsing them again.
     admitted: SortedMap<Box<[u8]>, Vec<Option<Cost>>>,
-    /// The nanoseconds of indexing since `limit_growth` last added up the sizes.
+    /// The nanoseconds spent on indexing since `limit_growth` last added up the sizes.
     unchecked: usize,
     pub(crate) planned: Option<Box<Planned>>,
-    /// The changed key that is being read, and the names of the indexes that have yet to read it.
+    /// The changed key that is being indexed. `outdated` names the indexes that have yet to read it.
     changed: (Box<[u8]>, Change),
     outdated: Vec<Arc<[u8]>>,
     /// Some index may not have finished its initial scan.
     pub(crate) is_building: bool,
     /// Some graph may lack a vector.
     pub(crate) is_graph_behind: bool,
-    /// Replicas compare their replies to reads too.
+    /// Whether the replies to reads are compared between replicas, as in a Byzantine-tolerant group.
     pub is_compared: bool,
-    /// The searches of the running batch must be exact.
+    /// Whether the searches of the running batch must be exact, and so may not use a graph.
     is_exact: bool,
-    /// The address after the running entry's body, by which a command can tell that it is the last.
+    /// The address after the running entry's body, by which a command can tell that it is the entry's last.
     entry_end: usize,
-    /// The read batch that had the last step, and those that take turns with it.
+    /// The prepared searches of the read batch that ran last. `paused_reads` has the other read batches,
+    /// which take turns with it.
     read: Preparation,
     paused_reads: Vec<Preparation>,
-    /// A read lacks only changed keys. Entries wait for those, or they could keep it waiting for ever.
+    /// Whether a read is waiting only for changed keys to be indexed. Entries then wait too, or their changes
+    /// could keep the read waiting forever.
     is_draining: bool,
     entry: Preparation,
     /// The keys that `FT.DROPINDEX DD` has yet to delete.
     deleting: Option<btree_map::IntoKeys<Key, u32>>,
     pub(crate) garbage: Vec<Box<dyn Send>>,
-    /// The cold values of each pass, and of the changed keys.
+    /// The reads of cold values for each pass. `changed_reads` has those for the changed keys.
     scan_reads: [ReadAhead; 3],
     changed_reads: Reads,
-    /// What the last step has stopped for, unless it has done its share of work.
+    /// What the last step stopped to wait for. `None` if it did its full share of work.
     pub(crate) wait: Option<Readiness>,
     hold: IndexHold,
-    /// Contents that no index has adopted yet.
+    /// Loaded or retained index contents that no index has adopted yet.
     spare: SortedMap<IndexId, Index>,
-    /// Rises when an index is added or removed.
+    /// Increases when an index is added or removed.
     pub(crate) generation: u64,
     /// Roughly the memory that the indexes took when it was last added up.
     pub(crate) resident_bytes: u64,
@@ -171,11 +191,12 @@ pub(crate) struct Search {
     graph_turn: usize,
 }
 
-/// Counts estimated nanoseconds. It decides only where work is cut into steps, never a result.
+/// A budget of estimated nanoseconds. It decides only where work is cut into steps, and never affects a
+/// result.
 pub(crate) struct Budget {
     pub(crate) spent: usize,
     limit: usize,
-    /// The work may stop to wait for cold values. Otherwise it blocks on them.
+    /// Whether the work may stop to wait for cold values. Otherwise it blocks on them.
     may_pause: bool,
 }
 
@@ -220,7 +241,8 @@ pub(crate) fn begin_entry(state: &mut State, body: &[u8]) {
     }
 }
 
-/// The records have returned to a savepoint. `has_changed` says whether an index was added or removed since.
+/// Updates the indexes after the records were rolled back to a savepoint. `has_changed` says whether an index
+/// was added or removed since.
 pub(crate) fn after_undo(state: &mut State, has_changed: bool) {
     if has_changed {
         restore(state);
@@ -237,10 +259,11 @@ fn catch_up(state: &mut State) {
     } else if level::METERING <= state.level && !state.local.search.is_charged {
         commands::begin_charging(state);
     }
-    // Evictions and a full node compare with the used memory in other ways.
+    // Eviction, and the check for a node that is out of memory, use the memory total directly, so they need
+    // exact charges.
     let is_exact = state.entry.eviction.policy != Eviction::Never
         || state.entry.is_full
-        || state.local.search.has_doubted.get();
+        || state.local.search.needs_exact_charges.get();
     state
         .local
         .search
@@ -272,7 +295,8 @@ impl Search {
     }
 
     fn discard(&mut self, index: Index) {
-        // The log may create it again.
+        // Keep the contents of a saved index while the log is replayed, because a later entry may create the
+        // index again.
         if self.hold != IndexHold::None
             && !index.unverified.is_empty()
             && index.slots.len() as u64 == index.live.len()
@@ -298,7 +322,8 @@ impl Search {
         }
     }
 
-    /// Call it after an index was added, planned or removed.
+    /// Updates everything that is derived from the set of indexes. Call it after an index was added, planned
+    /// or removed.
     fn follow_indexes(&mut self, table: &mut Table) {
         self.coverage =
             Coverage::new(self.indexes.iter().map(|(name, index)| (&name[..], &index.schema.prefixes[..])));
@@ -313,7 +338,8 @@ impl Search {
         self.count_resident();
     }
 
-    /// With `keeps_contents`, the indexes that are added next can adopt those of the same definitions.
+    /// Removes all indexes. With `keeps_contents`, the indexes that are added next can adopt the contents of
+    /// those with the same definitions.
     fn clear(&mut self, keeps_contents: bool) {
         for index in std::mem::take(&mut self.indexes).into_values() {
             if keeps_contents { self.keep_spare(index) } else { self.discard(index) }
@@ -322,7 +348,7 @@ impl Search {
         (self.read, self.entry, self.deleting, self.planned, self.outdated) = Default::default();
     }
 
-    /// Continues a pass for one index or for all. Returns true once it is through.
+    /// Continues a pass for one index or for all. Returns true once it is complete.
     fn scan(
         &mut self,
         table: &mut Table,
@@ -330,14 +356,14 @@ impl Search {
         (pass, name): (Pass, Option<&[u8]>),
         budget: &mut Budget,
     ) -> bool {
-        let is_through = |indexes: &SortedMap<Box<[u8]>, Index>, table: &Table| match name {
+        let is_complete = |indexes: &SortedMap<Box<[u8]>, Index>, table: &Table| match name {
             Some(name) => pass.position(&indexes[name], table).is_none(),
             None => indexes.values().all(|index| pass.position(index, table).is_none()),
         };
         if pass != Pass::Charges
             && self.hold == IndexHold::Loading
             && budget.may_pause
-            && !is_through(&self.indexes, table)
+            && !is_complete(&self.indexes, table)
         {
             self.wait = Some(Readiness::Waiting);
             return false;
@@ -351,9 +377,9 @@ impl Search {
         };
         let readiness = scan.run(pass, name, budget);
         self.wait = Some(readiness).filter(|readiness| *readiness != Readiness::Ready).or(self.wait.take());
-        let is_through = is_through(&self.indexes, table);
+        let is_complete = is_complete(&self.indexes, table);
         table.drop_loaded();
-        is_through
+        is_complete
     }
 
     /// Continues to build the index of this name, or all. Returns true when that is done.
@@ -372,7 +398,8 @@ impl Search {
         is_built
     }
 
-    /// Does a step of bringing all indexes up to date. Returns false if there was nothing to do, or if it waits.
+    /// Does one step of bringing all indexes up to date. Returns false if there was nothing to do, or if it
+    /// has to wait.
     pub(crate) fn step(&mut self, table: &mut Table, now: Stamp) -> bool {
         if self.hold != IndexHold::None && self.account_pass != Some(Pass::Charges) && self.is_current(table)
         {
@@ -395,7 +422,8 @@ impl Search {
         0 < budget.spent && self.wait.is_none()
     }
 
-    /// Whether the next changed key can be read without waiting. If not, it asks for the records of the next ones.
+    /// Whether the next changed key can be read without waiting. If not, it starts fetching the records of
+    /// the next changed keys.
     fn has_next_change(&mut self, table: &Table) -> bool {
         let parts = |key: &'_ [u8]| {
             let indexes = self
@@ -426,7 +454,7 @@ impl Search {
         readiness == Readiness::Ready || {
             (self.wait, self.changed_reads) = match readiness {
                 Readiness::Waiting => (Some(readiness), std::mem::take(&mut self.changed_reads)),
-                // It is read again, unless the key changes first.
+                // The value could not be read. It is read again later, unless the key changes first.
                 _ => (Some(readiness), Reads::default()),
             };
             false
@@ -457,8 +485,10 @@ impl Search {
         self.is_current(table)
     }
 
-    /// Without a memory limit, or below `level::METERING`, many indexes over the same documents can take a thousand times their size.
-    /// A node must still start, so that they can be dropped. No reply changes, because a command first completes its index.
+    /// Suspends the unused indexes if all together take too much memory. Without a memory limit, or below
+    /// `level::METERING`, many indexes over the same documents can take a thousand times the documents' size.
+    /// A node must still be able to start, so that they can be dropped. No reply changes, because a command
+    /// first completes its index.
     pub(crate) fn limit_growth(&mut self, table: &Table, nanoseconds: usize) {
         self.unchecked += nanoseconds;
         if self.unchecked < 16 * STEP_NANOSECONDS {

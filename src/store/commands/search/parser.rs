@@ -1,4 +1,5 @@
-//! Parses the query language of Redis, dialect 2.
+//! Parses the query language of Redis, dialect 2. In this file, "legacy" means the rules of feature level 3,
+//! and a *probe* is a query vector.
 //!
 //! ```text
 //! query          union [ "=>" "[" KNN k @field $vector option... "]" [ attributes ] ]
@@ -28,14 +29,15 @@ use quorate_learn::distance::Metric;
 use quorate_learn::nearest::Quantizer;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
-/// A document is tested against the whole query in one step, so these limit a step.
+/// A document is tested against the whole query without interruption, so these limits bound the length of a
+/// pause.
 const CLAUSES_MAX: usize = 4096;
-/// Each pattern is matched against every word of a document, in one step.
+/// Each pattern is matched against every word of a document, without interruption.
 const PATTERNS_MAX: usize = 64;
 const TAGS_MAX: usize = 65_536;
 const PROBES_MAX: usize = 16;
 const PATTERN_BYTES_MAX: usize = 256;
-/// Limits the bytes that parameters and lists of fields can multiply.
+/// Limits the total bytes of terms, which parameters and lists of fields can multiply.
 const TERM_BYTES_MAX: usize = 2 << 20;
 const DEPTH_MAX: usize = 128;
 const NOTHING: Node = Node::Or(Vec::new());
@@ -50,7 +52,7 @@ pub(super) struct Options<'a> {
     pub keeps_stopwords: bool,
     pub is_dialect_2: bool,
     pub scorer: Option<&'a [u8]>,
-    /// The fields of words that name none, instead of all `TEXT` fields.
+    /// The fields to search for words that name no field (`INFIELDS`). `None` means all `TEXT` fields.
     pub fields: Option<Vec<&'a [u8]>>,
 }
 
@@ -115,14 +117,14 @@ struct Parser<'a> {
     options: &'a Options<'a>,
     meter: &'a Meter,
     is_legacy: bool,
-    /// The index or the query follows the rules of level 3.
+    /// Whether the index or the query follows the rules of level 3.
     is_old_index: bool,
     query: Query,
     clauses: usize,
     patterns: usize,
     tags: usize,
     field_names: usize,
-    /// The query has `~` or `$weight`.
+    /// Whether the query has `~` or `$weight`.
     has_boost: bool,
     /// The length of `rest` after the latest `@field:text`, and its fields.
     last_fields: Option<(usize, Vec<usize>)>,
@@ -134,13 +136,13 @@ struct Parser<'a> {
 #[derive(Clone, Copy)]
 struct Scope<'a> {
     fields: &'a [usize],
-    /// The query has named them.
+    /// Whether the query has named these fields.
     is_named: bool,
 }
 
 struct Clause {
     node: Node,
-    /// It has only stop words, and is left out beside other clauses.
+    /// Whether the clause has only stop words. It is then left out if there are other clauses.
     is_stopword: bool,
 }
 
@@ -178,7 +180,7 @@ impl<'a> Parser<'a> {
         error(format_args!("Syntax error at offset {offset} near {}: expected {what}", quoted(near)))
     }
 
-    /// Skips white space.
+    /// Skips white space, and returns the next byte.
     fn peek(&mut self) -> Option<u8> {
         self.rest = self.rest.trim_ascii_start();
         self.rest.first().copied()
@@ -206,7 +208,7 @@ impl<'a> Parser<'a> {
         Some(take_word(&mut self.rest)).filter(|name| !name.is_empty()).ok_or_else(|| self.expected(what))
     }
 
-    /// The value of the parameter whose `$` was taken.
+    /// Reads a parameter's name after its `$`, and returns its value.
     fn parameter(&mut self) -> Parsed<&'a [u8]> {
         let name = self.name("a parameter's name")?;
         self.parameter_named(&name)
@@ -220,7 +222,7 @@ impl<'a> Parser<'a> {
         Ok(value)
     }
 
-    /// A parameter that stands for a word or a tag. It has the escapes of one.
+    /// Reads a parameter that stands for a word or a tag. Its value is unescaped like a word.
     fn term_parameter(&mut self) -> Parsed<Vec<u8>> {
         let value = self.parameter()?;
         Ok(if self.is_legacy { value.to_vec() } else { unescape(value, false) })
@@ -246,7 +248,7 @@ impl<'a> Parser<'a> {
         !self.is_legacy && 0 < number_length(self.rest)
     }
 
-    /// Skips white space and punctuation without a meaning.
+    /// Skips white space and punctuation without a meaning, and returns the next byte.
     fn peek_clause(&mut self) -> Option<u8> {
         loop {
             let byte = self.peek()?;
@@ -333,7 +335,7 @@ impl<'a> Parser<'a> {
         within(self.clauses, CLAUSES_MAX, "clauses")
     }
 
-    /// The position of a field, which must be of this kind.
+    /// The position of a field in the schema. If `kind` is given, the field must be of that kind.
     fn field(&self, name: &[u8], kind: Option<&str>) -> Parsed<usize> {
         self.meter.add(4 * self.schema.fields.len());
         let unknown = || error(format_args!("Unknown field {}; FT.INFO lists the fields", quoted(name)));
@@ -351,7 +353,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    /// Those of the named fields that are in `scope`, which is sorted.
+    /// The named `TEXT` fields that are also in `scope`, which is sorted.
     fn text_fields(&self, names: &[impl AsRef<[u8]>], scope: &[usize]) -> Parsed<Vec<usize>> {
         if self.schema.has("NOFIELDS") && !self.is_legacy {
             return Err(error(
@@ -371,7 +373,8 @@ impl<'a> Parser<'a> {
         if self.schema.fields[field].has("NOINDEX") { NOTHING } else { node }
     }
 
-    /// Dialect 1, which Redis assumes by default, gives operators another precedence.
+    /// Refuses an ambiguous query without `DIALECT 2`. Dialect 1, which Redis assumes by default, gives
+    /// operators another precedence.
     fn require_dialect_2(&self, is_ambiguous: bool) -> Parsed<()> {
         if is_ambiguous && !self.options.is_dialect_2 {
             return Err(error("this query means something else in dialect 1; add DIALECT 2, or parentheses"));
@@ -388,7 +391,8 @@ impl Parser<'_> {
         let mut narrowed: Option<Vec<usize>> = None;
         while clauses.is_empty() || self.take("|") {
             let scope = Scope { fields: narrowed.as_deref().unwrap_or(scope.fields), ..scope };
-            // In Redis, a field after three or more alternatives without one applies to them all.
+            // In Redis, a field clause after three or more alternatives that name no field is intersected
+            // with all of them.
             let ends_at_field = !self.is_legacy && 2 <= clauses.len() && self.field_names == names_before;
             let mut operands = self.intersection(scope, ends_at_field)?;
             if self.peek() == Some(b'@') {
@@ -438,7 +442,8 @@ impl Parser<'_> {
             self.rest = &self.rest[1..];
             let Clause { node, is_stopword } = self.operand(scope)?;
             let next = self.peek();
-            // In dialect 1 the operator covers all that follows, up to one that binds no tighter.
+            // In dialect 1 the operator covers everything that follows, up to the next operator that binds no
+            // tighter.
             let matched = if let Node::Text { node, .. } = &node { node } else { &node };
             let is_ambiguous = matches!(matched, Node::Stem { .. } | Node::Phrase { .. })
                 || (!self.is_legacy && (self.is_at_number() || (next != Some(sign) && next != Some(b'~'))));
@@ -457,7 +462,7 @@ impl Parser<'_> {
         Ok(clause)
     }
 
-    /// What `-`, `~` or `@field:` applies to.
+    /// Parses the operand of `-`, `~` or `@field:`.
     fn operand(&mut self, scope: Scope<'_>) -> Parsed<Clause> {
         let mut clauses = vec![self.unary(scope)?];
         while !self.is_legacy
@@ -516,7 +521,8 @@ impl Parser<'_> {
         let fields = self.text_fields(&names, scope.fields)?;
         let is_enclosed = self.peek() == Some(b'(');
         let mut clause = self.operand(Scope { fields: &fields, is_named: true })?;
-        // LangGraph deletes what `@prefix:will @key:{k}` finds. Redis drops the first clause, and so finds the key in every namespace.
+        // Keep a bare stop word after a field, although Redis drops it. LangGraph deletes the results of
+        // `@prefix:will @key:{k}`, and without the first clause that would find the key in every namespace.
         clause.is_stopword &= is_enclosed && !self.is_old_index;
         let is_followed = self.peek().is_some_and(|byte| is_word_byte(byte) || b"|\"".contains(&byte));
         self.require_dialect_2(is_followed && !is_enclosed)?;
@@ -614,7 +620,7 @@ impl Parser<'_> {
         }
     }
 
-    /// One node of about `bytes` for each field in scope.
+    /// Builds the union of one node for each field in scope. Each node counts as `bytes` against the limit.
     fn in_each(
         &mut self,
         scope: Scope<'_>,
@@ -679,7 +685,8 @@ impl Parser<'_> {
         if texts.len() <= CLAUSES_MAX && self.drops_stopwords(&texts) {
             texts.retain(|word| !self.schema.is_stopword(word));
         }
-        // Redis looks these up, but never indexes them.
+        // In Redis, a phrase with a stop word or a control character matches nothing, because Redis looks
+        // these up but never indexes them.
         let Options { is_dialect_2, keeps_stopwords, .. } = *self.options;
         let has_stopword =
             (is_dialect_2 || keeps_stopwords) && texts.iter().any(|word| self.schema.is_stopword(word));
@@ -705,7 +712,8 @@ impl Parser<'_> {
         let schema = self.schema;
         let mut fields = scope.fields.to_vec();
         let indexes_empty = |field: &usize| schema.fields[*field].has("INDEXEMPTY");
-        // Redis refuses a clause that names only fields without the option, so that one can search them all.
+        // Search for the empty value only in fields with `INDEXEMPTY`. If the clause names only fields
+        // without it, Redis refuses the clause, so all of those fields can be searched here.
         if texts[0].is_empty() && !self.is_old_index && (!scope.is_named || fields.iter().any(indexes_empty))
         {
             fields.retain(indexes_empty);
@@ -868,7 +876,7 @@ impl Parser<'_> {
         Ok(Node::Near { probe })
     }
 
-    /// Refuses an option that cannot have an effect.
+    /// Fails with `text` unless `holds` is true. The rules of level 3 skip such checks.
     fn require(&self, holds: bool, text: &str) -> Parsed<()> {
         if holds || self.is_legacy { Ok(()) } else { Err(error(text)) }
     }
@@ -880,7 +888,7 @@ impl Parser<'_> {
         options
     }
 
-    /// Takes `$vector`, and returns the new probe.
+    /// Reads `$vector`, and returns the index of the new probe.
     fn probe(&mut self, name: &[u8], radius: f64) -> Parsed<usize> {
         let (field, probe) = (self.field(name, Some("VECTOR"))?, self.query.probes.len());
         self.require(
@@ -943,7 +951,8 @@ impl Parser<'_> {
                     is_exhaustive =
                         choose("the HYBRID_POLICY", &value, &[("BATCHES", false), ("ADHOC_BF", true)])?.1
                 }
-                // It tunes how Redis reads the graph, and does not change what is asked for.
+                // `BATCH_SIZE` is ignored. It only tunes how Redis reads the graph, and does not change what
+                // is asked for.
                 b"BATCH_SIZE" => _ = parse_count("BATCH_SIZE", &value, 1, i64::MAX as usize)?,
                 b"SEARCH_WINDOW_SIZE" if is_vamana => {
                     ef_runtime = parse_count("SEARCH_WINDOW_SIZE", &value, 1, 1 << 20)?

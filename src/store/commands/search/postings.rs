@@ -1,4 +1,4 @@
-//! [`Postings`]: a set of slots. [`Impacts`] also knows how often each document has a term.
+//! [`Postings`]: the set of documents that have a term, as slots (their numbers in the index). [`Impacts`] adds how often each document has the term.
 
 use crate::table::footprint::block;
 use crate::table::prefetch::word;
@@ -8,13 +8,14 @@ use std::borrow::Cow;
 
 pub(super) type Slots = RoaringBitmap;
 
-/// Most terms are rare, and a bitmap takes about 60 bytes for each 65,536 slots.
+/// Up to this many slots are kept in a plain list. Most terms are rare, and a bitmap takes about 60 bytes for
+/// each 65,536 slots.
 const FEW_MAX: usize = 256;
 const DENSE_MIN: u64 = 4096;
 
 #[derive(Clone)]
 pub(crate) enum Postings {
-    /// Sorted.
+    /// A sorted list.
     Few(SmallVec<[u32; 4]>),
     Many(Box<Slots>),
 }
@@ -25,7 +26,8 @@ impl Default for Postings {
     }
 }
 
-/// Faster than `insert` for rising slots. In a dense set, `try_push` would search a bitmap for its end.
+/// Adds a slot. It is faster than `insert` for increasing slots. A dense set uses `insert`, because
+/// `try_push` would search a bitmap for its end.
 #[inline]
 pub(super) fn add(slots: &mut Slots, slot: u32) {
     if DENSE_MIN <= slots.len() || slots.try_push(slot).is_err() {
@@ -33,7 +35,8 @@ pub(super) fn add(slots: &mut Slots, slot: u32) {
     }
 }
 
-/// Arrays grow by doubling, so a slot takes about three bytes in one.
+/// The approximate heap memory of a bitmap. Its arrays grow by doubling, so a slot takes about three bytes in
+/// one.
 fn allocated_bytes(slots: &Slots) -> usize {
     let parts = slots.statistics();
     (32 * parts.n_containers.next_power_of_two().max(4) + 8192 * parts.n_bitset_containers) as usize
@@ -76,7 +79,7 @@ impl Postings {
         }
     }
 
-    /// Starts loading the place of a further slot.
+    /// Prefetches the memory that adding a slot will write.
     #[inline]
     pub fn prefetch(&self) {
         match self {
@@ -85,7 +88,7 @@ impl Postings {
         }
     }
 
-    /// Adds the slot or removes it. Either may have been done already.
+    /// Adds the slot or removes it. Both are idempotent.
     #[inline]
     pub fn set(&mut self, slot: u32, is_member: bool) {
         match self {
@@ -115,7 +118,7 @@ impl Postings {
 #[derive(Clone, Copy)]
 pub(crate) struct Impacts<'a> {
     pub all: &'a Postings,
-    /// Those with each weighted frequency above 1, in rising order.
+    /// For each weighted frequency above 1, in increasing order, the documents with that frequency.
     pub frequent: &'a [(u64, Postings)],
 }
 
@@ -126,7 +129,7 @@ impl Impacts<'_> {
     }
 }
 
-/// What [`Impacts`] refers to.
+/// The owned lists that [`Impacts`] borrows.
 #[derive(Clone, Default)]
 pub(super) struct ImpactLists {
     pub all: Postings,
@@ -134,7 +137,7 @@ pub(super) struct ImpactLists {
 }
 
 impl ImpactLists {
-    /// With its own box.
+    /// The heap memory, including the box that holds `self`.
     pub fn allocated_bytes(&self) -> usize {
         let lists = self.frequent.iter().map(|(_, postings)| postings).chain([&self.all]);
         block(size_of::<ImpactLists>())

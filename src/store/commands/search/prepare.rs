@@ -1,6 +1,8 @@
-//! Runs the searches of a batch in bounded steps before the batch is executed, so that executing it takes little time.
+//! Runs the searches of a batch in bounded steps before the batch is executed, so that executing it takes
+//! little time. The *host*, the agent that drives the store, calls these steps between other work.
 //!
-//! This is only a cache. A command whose job is missing or outdated does the work itself, and replies the same.
+//! The prepared results are only a cache. A command whose job is missing or outdated does the work itself,
+//! and gives the same reply.
 
 use super::account::{Account, Stored};
 use super::admission::free_bytes;
@@ -30,12 +32,13 @@ const BACKLOG_MAX: usize = 1024;
 const TASKS_MAX: usize = 1024;
 /// `FT.INFO` waits for this many nanoseconds of building, and then reports the progress.
 const INFO_WORK_MAX: usize = 250_000_000;
-/// A transaction can be staged.
+/// The deepest nesting of wrapping commands: an `EXEC` can be inside a `STAGED`.
 const WRAPPERS_MAX: usize = 2;
-/// A host counts work in bytes of replies, which take about an eighth of a nanosecond each.
+/// The host counts work in bytes of replies, which take about an eighth of a nanosecond each.
 pub(crate) const BYTES_PER_NANOSECOND: usize = 8;
 
-/// What a batch is prepared for. One entry and [`BatchKind::READS_MAX`] reads can be in preparation at a time.
+/// The kind of batch that is being prepared. One entry and [`BatchKind::READS_MAX`] reads can be in
+/// preparation at a time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BatchKind {
     /// A read batch. Entries may be applied between the steps.
@@ -48,7 +51,7 @@ pub enum BatchKind {
 }
 
 impl BatchKind {
-    /// How many read batches can take turns. Their addresses tell them apart.
+    /// How many read batches can take turns. They are identified by their addresses in memory.
     pub const READS_MAX: usize = 8;
 }
 
@@ -66,22 +69,23 @@ pub(super) struct Preparation {
     /// The commands of the batch that need an index. Those before `next` are done.
     tasks: Vec<Task>,
     next: usize,
-    /// The hits that their jobs hold.
+    /// The number of hits that the tasks' jobs hold.
     hit_count: usize,
-    /// The work of their jobs. Beyond its limit the searches of an entry are refused.
+    /// The total work of the tasks' jobs. Beyond its limit, the searches of an entry are refused.
     work: u64,
     is_running: bool,
-    /// An `FT.INFO` has stopped waiting for its index.
+    /// Whether an `FT.INFO` has stopped waiting for its index, and will report the progress instead.
     shows_progress: bool,
     /// The address of the batch.
     address: usize,
 }
 
-/// The account of an index that the next entry creates. It follows changes like the others.
+/// The memory account of an index that the next entry will create. It is computed in advance, and tracks
+/// changed keys like the accounts of existing indexes.
 pub(crate) struct Planned {
     /// The `FT.CREATE`, as in a batch.
     command: Vec<u8>,
-    /// The only one has no contents.
+    /// Holds one index, which has an account but no contents.
     indexes: SortedMap<Box<[u8]>, Index>,
     coverage: Coverage,
     reads: [ReadAhead; 3],
@@ -118,7 +122,7 @@ impl Planned {
         }
     }
 
-    /// Returns `None` once the pass is through.
+    /// Continues a scan of the keys. Returns `None` once the scan is complete.
     fn scan(&mut self, table: &mut Table, pass: Pass, budget: &mut Budget) -> Option<Readiness> {
         let Planned { indexes, coverage, reads, .. } = self;
         let readiness = Scan { indexes, coverage, reads, table, now: Stamp::ZERO }.run(pass, None, budget);
@@ -136,7 +140,7 @@ struct Task {
     /// The command, as in a batch.
     command: Vec<u8>,
     job: Option<Job>,
-    /// The nanoseconds of its steps.
+    /// The nanoseconds spent on this task so far.
     spent: usize,
 }
 
@@ -171,7 +175,8 @@ impl Task {
             && (!is_tight || state.local.search.scan_accounts(&mut state.table, Pass::ExactCharges, budget))
     }
 
-    /// Returns true when it is done. Errors are left to the command.
+    /// Does one step of the task, and returns true when it is done. Errors are left for the command to
+    /// report. `job_kind` says whether the search must be exact. With `None`, only the index is built.
     fn step(&mut self, state: &mut State, job_kind: Option<bool>, budget: &mut Budget) -> bool {
         if matches!(self.op, Op::FtCreate | Op::FtAlter) {
             return self.plan(state, budget);
@@ -248,7 +253,7 @@ impl Preparation {
         for frame in Frames::new(batch) {
             let mut args = frame.args();
             let name = if frame.opcode == Op::Once as u8 { args.next().and_then(Name::decode) } else { None };
-            // Every replica makes the reply to a named command.
+            // Every replica produces the reply to a `ONCE`.
             let (opcode, has_replies) =
                 name.map_or((frame.opcode, has_replies), |name| (name.op as u8, true));
             let Some(op) = OPS.into_iter().find(|op| opcode == *op as u8) else { continue };
@@ -258,7 +263,8 @@ impl Preparation {
                     // Any read can stop its transaction, so every replica runs it.
                     self.add_all(state, inner, has_replies || level::ATOMICITY <= state.level, wrappers - 1);
                 }
-                // An upload runs only once, so the bytes that are read here are limited too.
+                // Each upload is read only once, as it runs only once. That bounds the bytes that are read
+                // here.
                 Op::Staged
                     if wrappers == WRAPPERS_MAX
                         && uploads.len() < TASKS_MAX
@@ -319,18 +325,18 @@ impl Preparation {
     }
 }
 
-/// What a coordinator asks with a search.
+/// The question that a coordinator has encoded in a search command, if any.
 fn question(mut args: Args<'_>, level: u64) -> Option<Question> {
     args.next();
     Question::of(args, level)
 }
 
 impl Search {
-    /// Takes the preparation of this read batch, and pauses that of another.
+    /// Takes the preparation of this read batch, and pauses the preparation of any other.
     fn take_read(&mut self, batch: &[u8]) -> Preparation {
         let (last, paused) = (std::mem::take(&mut self.read), &mut self.paused_reads);
         paused.extend(Some(last).filter(|last| last.is_running));
-        // The host has dropped a batch without executing it.
+        // Too many paused batches mean that the host has dropped one without executing it.
         if BatchKind::READS_MAX < paused.len() {
             paused.remove(0);
         }

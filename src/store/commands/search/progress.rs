@@ -1,7 +1,10 @@
-//! [`Progress`]: the hits that a search has so far, while its index changes.
+//! [`Progress`]: the hits that a search has found so far. The search runs in steps, and its index may change between them.
 //!
-//! Each step first reads the index's journal, and tests the changed slots again. So the result of an exact search is that of one made in
-//! one piece at the moment at which it ends.
+//! Each step first reads the index's journal, and tests the changed documents again. So an exact search gives
+//! the same result as if it had run all at once at the moment at which it ends.
+//!
+//! A *slot* is a document's number in the index. A *source* yields the candidate slots. A *cold* record is
+//! one that is only on disk.
 
 use super::Budget;
 use super::evaluate::Evaluator;
@@ -13,23 +16,25 @@ use super::sources::{Filled, Plan, PlanSummary, Source};
 use crate::values::Readiness;
 use std::collections::BTreeSet;
 
-/// The hits that are kept beyond those wanted, so that deleting a few of the best does not restart the search.
+/// The number of hits that are kept beyond those wanted, so that deleting a few of the best does not restart
+/// the search.
 const SPARE_HITS: usize = 64;
-/// The cold documents that are fetched at a time.
+/// The number of cold documents that are fetched at a time.
 const DEFERRED_MAX: usize = 256;
 
 pub(super) struct Progress {
-    /// The version of the index at the start, and at the last step.
+    /// The version of the index at the start. `version` is the one at the last step.
     first_version: u64,
     version: u64,
     source: Source,
     pub summary: PlanSummary,
-    /// The slots that have changed since the start. What the source says of them does not count.
+    /// The slots that have changed since the start. They are tested directly, and ignored when the source
+    /// yields them.
     changed: Slots,
-    /// The slots that are to be tested, and those whose test waits for a cold record.
+    /// The slots that are yet to be tested. `deferred` has those whose test waits for a cold record.
     queue: Vec<u32>,
     deferred: Vec<u32>,
-    /// The matches so far. With `is_counted` it had all from the start.
+    /// The matches so far. With `is_counted`, the plan supplied all matches at the start.
     matched: Slots,
     is_counted: bool,
     /// Invariant: has every tested match that comes before `cutoff`.
@@ -68,15 +73,16 @@ impl Progress {
         }
     }
 
-    /// The codes that were compared.
+    /// The number of quantised vectors that were compared.
     pub fn compared(&self) -> usize {
         self.summary.walked + self.source.compared()
     }
 
-    /// The number of matches, and the wanted ones by their rank.
+    /// The number of matches, and the wanted hits in order of their rank.
     pub fn into_hits(self, request: &Request) -> (usize, Vec<Hit>) {
         let hits = Vec::from_iter(self.hits.into_iter().take(request.wanted()));
-        // How many others a search for neighbours has tested depends on its slots.
+        // A KNN search reports only its hits, because the number of other matches that it has tested depends
+        // on this replica's slots.
         (request.query.knn.map_or(self.matched.len() as usize, |_| hits.len()), hits)
     }
 
@@ -111,7 +117,8 @@ impl Progress {
         progress
     }
 
-    /// Returns true once it has the wanted hits. It does some work whatever else has spent the budget, unless it waits for the disk.
+    /// Continues the search, and returns true once it has the wanted hits. It makes some progress even if the
+    /// budget is already spent, unless it waits for the disk.
     pub fn advance(&mut self, evaluator: Evaluator<'_>, request: &Request, budget: &mut Budget) -> bool {
         let (records, wanted) = (evaluator.records, request.wanted());
         records.defers.set(budget.may_pause);
@@ -161,7 +168,7 @@ impl Progress {
         }
     }
 
-    /// Returns true once none is left.
+    /// Tests the slots that were waiting for cold records. Returns true once none is left.
     fn test_deferred(&mut self, evaluator: Evaluator<'_>, request: &Request, budget: &mut Budget) -> bool {
         let records = evaluator.records;
         if budget.may_pause && records.readiness() != Readiness::Ready {
@@ -199,13 +206,15 @@ impl Progress {
             .into_iter()
             .for_each(|slots| slots.retain(|slot| !changed.contains(*slot)));
         self.changed |= &changed;
-        // They do not count against the budget, or writes could keep the search from ever ending.
+        // Testing the changed slots does not count against the budget, or writes could keep the search from
+        // ever ending.
         let spent = budget.spent;
         changed.into_iter().for_each(|slot| self.test(evaluator, request, slot, budget));
         budget.extend(budget.spent - spent);
     }
 
-    /// `None` if the slot does not match, and `Some(None)` if it cannot be among the hits.
+    /// The rank of a document. `None` if it does not match, and `Some(None)` if it matches but cannot be
+    /// among the hits.
     #[inline]
     fn rank(
         &self,

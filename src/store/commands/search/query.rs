@@ -1,4 +1,4 @@
-//! [`Query`]: a parsed query, whose fields are positions in the schema. `parser` makes it, and `evaluate` applies it.
+//! [`Query`]: a parsed search query, whose fields are positions in the schema. `parser` builds it, and `evaluate` applies it to documents.
 
 use super::elements::Vector;
 use super::partitions::corpus::Corpus;
@@ -12,17 +12,19 @@ pub(super) struct Query {
     /// The vectors of the KNN clause and of the range clauses.
     pub probes: Vec<Probe>,
     pub knn: Option<Knn>,
-    /// Whether it asks for a ranking: it has words, or tags beside `~` or `$weight`. Otherwise it is a plain filter.
+    /// Whether the query asks for a ranking: it has words, or tags beside `~` or `$weight`. Otherwise it is a
+    /// plain filter.
     pub is_scored: bool,
     pub scores_tags: bool,
     pub scorer: super::score::Scorer,
-    /// Only greater keys match.
+    /// If set, only documents with a greater key match.
     pub after: Option<Vec<u8>>,
-    /// If the index or the query follows the rules of level 3, each field is scored as a text of its own. Otherwise `score` applies.
+    /// Whether each field is scored as a text of its own, which is so if the index or the query follows the
+    /// rules of feature level 3. Otherwise the module `score` applies.
     pub scores_per_field: bool,
-    /// The feature level by whose rules it is read and answered. See `syntax`.
+    /// The feature level by whose rules the query is parsed and answered. See `syntax`.
     pub level: u64,
-    /// 0 for none.
+    /// The query's `TIMEOUT`, or 0 for none.
     pub timeout_ms: u64,
     /// The statistics of all partitions, if the index has several.
     pub corpus: Option<Corpus>,
@@ -32,9 +34,10 @@ pub(super) struct Query {
 pub(super) struct Probe {
     pub field: usize,
     pub vector: Vector,
-    /// The form in which it is compared with codes.
+    /// The vector, prepared for comparison with the index's quantised vectors.
     pub target: Target,
-    /// A range with `$EPSILON` may walk a graph, this much beyond its radius.
+    /// The `$EPSILON` of a range clause. With it, the search may use the HNSW graph, and goes this much
+    /// beyond its radius.
     pub epsilon: Option<f64>,
     /// The name under which replies show the distance.
     pub name: Option<Vec<u8>>,
@@ -62,7 +65,7 @@ pub(super) struct Word {
     pub stem: Vec<u8>,
 }
 
-/// What a text clause is scored by.
+/// The terms by which a text clause is scored.
 pub(super) enum Terms {
     Exact(Vec<Vec<u8>>),
     /// As in Redis, the weight does not apply to the stem.
@@ -70,7 +73,7 @@ pub(super) enum Terms {
         word: Word,
         weight: f64,
     },
-    /// The first word that matches, in the order of bytes.
+    /// Scores the first word that matches the pattern, in byte order.
     Pattern(Pattern),
 }
 
@@ -114,7 +117,7 @@ pub(super) enum Node {
         /// The stem is itself a stop word, which does not match.
         skips_stopword: bool,
     },
-    /// Exactly these words, one after another. It has at least one.
+    /// Exactly these words, one after another. There is at least one.
     Phrase {
         field: usize,
         words: Vec<Word>,
@@ -131,7 +134,8 @@ pub(super) enum Node {
 }
 
 impl Node {
-    /// The number of clauses that add to the score, if they add the same to all matches of equal length.
+    /// The number of clauses that add to the score, if they add the same amount to all matching documents of
+    /// equal length. Otherwise `None`.
     pub fn uniform_clauses(&self) -> Option<usize> {
         match self {
             Node::Not(_)
@@ -147,7 +151,8 @@ impl Node {
         }
     }
 
-    /// Whether postings, ordered sets and codes answer it, so that few documents are tested.
+    /// Whether the index's posting lists, ordered sets and quantised vectors can answer the clause, so that
+    /// few documents are tested.
     pub fn is_indexed(&self) -> bool {
         match self {
             Node::And(nodes) | Node::Or(nodes) => nodes.iter().all(Node::is_indexed),
@@ -180,7 +185,7 @@ impl Node {
         }
         match self {
             Node::Weighted(_, node) => node.with_weight(new),
-            // Redis applies it to each tag, and again to their union.
+            // Redis applies the weight to each tag, and again to their union.
             Node::Tags { ref tags, .. } if 1 < tags.len() => Node::Weighted(new * new, Box::new(self)),
             _ => Node::Weighted(new, Box::new(self)),
         }
@@ -188,12 +193,13 @@ impl Node {
 }
 
 impl Query {
-    /// Whether the rules before `level::METERING` apply. Old log entries need them, and so does what level 4 refuses.
+    /// Whether the rules before `level::METERING` apply. They are needed for old log entries, and for queries
+    /// that level 4 refuses.
     pub fn is_legacy(&self) -> bool {
         self.level < level::METERING
     }
 
-    /// The probe whose distance has this name.
+    /// The index of the query vector whose distance has this name.
     pub fn probe_named(&self, name: &[u8]) -> Option<usize> {
         self.probes.iter().position(|probe| probe.name.as_deref() == Some(name))
     }

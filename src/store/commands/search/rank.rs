@@ -1,4 +1,4 @@
-//! [`Rank`]: where a match stands in the order of a search.
+//! [`Rank`]: the sort key of a match in the results of a search.
 
 use super::Budget;
 use super::dictionary::Term;
@@ -8,7 +8,8 @@ use super::request::Order;
 use super::results::fold_case;
 use std::cmp::Reverse;
 
-/// Keys break ties, because slots differ between replicas.
+/// A match with its rank. Keys break ties, because slots (the documents' numbers in the index) differ between
+/// replicas.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Hit {
     pub rank: Rank,
@@ -46,7 +47,7 @@ impl Rank {
         Rank::Number(if is_descending { !ordered(number) } else { ordered(number) })
     }
 
-    /// What `number` was given.
+    /// The inverse of `Rank::number`.
     pub fn value(&self, is_descending: bool) -> f64 {
         let Rank::Number(rank) = *self else { return f64::NAN };
         let ordered = if is_descending { !rank } else { rank };
@@ -57,7 +58,8 @@ impl Rank {
         if is_descending { Rank::Descending(Reverse(text)) } else { Rank::Ascending(text) }
     }
 
-    /// The rank of a nearest neighbour in another order.
+    /// The rank of a KNN result in the requested order, for a search that sorts the nearest neighbours by
+    /// something else.
     pub fn second(evaluator: Evaluator<'_>, order: Order, slot: u32) -> Rank {
         let budget = &mut Budget::unlimited();
         Rank::of(evaluator, order, slot, evaluator.score(slot, budget).unwrap_or(0.0), budget)

@@ -1,4 +1,4 @@
-//! [`Records`]: how a search reads what its index lacks from the documents' records, which may be cold.
+//! [`Records`]: reads the values that a search needs and its index lacks from the documents' records. A *cold* record is one that is only on disk. A *slot* is a document's number in the index, and a *probe* is a query vector.
 
 use super::Budget;
 use super::dictionary::Term;
@@ -16,11 +16,11 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 const DISTANCES_MAX: usize = 1024;
-/// So many of the records that a search reads enter the cache.
+/// At most this many of the records that a search reads enter the cache.
 const CACHED_MAX: usize = 1024;
-/// Values that were fetched stay up to this size, because the reply often needs them again.
+/// Fetched values are kept up to this total size, because the reply often needs them again.
 const HELD_BYTES_MAX: usize = 2 << 20;
-/// A search asks for about this much at a time.
+/// A search fetches about this many bytes at a time.
 pub(super) const FETCHED_BYTES_MAX: usize = 8 << 20;
 
 /// The values that an aggregation has read from a document, with the bytes and the work that they count as.
@@ -28,15 +28,16 @@ pub(super) type Row = (Vec<Value>, usize, usize);
 
 #[derive(Default)]
 pub(super) struct Records {
-    /// While it is set, a cold record is not read, and `has_missed` says so. What was computed must then be discarded.
+    /// While this is set, a cold record is not read, and `has_missed` is set instead. Any result that was
+    /// being computed must then be discarded.
     pub defers: Cell<bool>,
     pub has_missed: Cell<bool>,
     pub reads: RefCell<Reads>,
     /// The number of records that were read.
     pub count: Cell<usize>,
-    /// That of the index, for the two caches.
+    /// The version of the index for which `distances` and `rows` are valid.
     version: Cell<u64>,
-    /// By slot and probe.
+    /// The exact distances computed so far, by slot and probe.
     distances: RefCell<SortedMap<(u32, usize), f64>>,
     pub rows: RefCell<BTreeMap<u32, Row>>,
     row_bytes: Cell<usize>,
@@ -55,7 +56,7 @@ impl Records {
         }
     }
 
-    /// Counts the bytes of a further row, and returns whether an aggregation may have so many.
+    /// Adds the bytes of a further row, and returns whether the total is within the limit of an aggregation.
     pub fn keeps_row(&self, bytes: usize) -> bool {
         self.row_bytes.set(self.row_bytes.get() + bytes);
         self.row_bytes.get() <= super::aggregate::LOADED_BYTES_MAX
@@ -65,7 +66,7 @@ impl Records {
         self.reads.borrow_mut().readiness()
     }
 
-    /// Call it when nothing waits for the values that were fetched.
+    /// Drops the fetched values if they exceed `HELD_BYTES_MAX`. Call it when nothing waits for them.
     pub fn release(&self) {
         if HELD_BYTES_MAX < self.reads.borrow().bytes() {
             self.reads.take();
@@ -74,7 +75,7 @@ impl Records {
 }
 
 impl Evaluator<'_> {
-    /// Asks for a document's record. Returns whether it can be read without waiting.
+    /// Starts fetching a document's record. Returns whether it can be read without waiting.
     pub fn prefetch(self, document: &Document) -> bool {
         let (table, key) = (self.table, &document.key);
         let Some(record) = table.storage.has_cold().then(|| table.peek(table.place(key), key)).flatten()
@@ -87,14 +88,16 @@ impl Evaluator<'_> {
             .fold(true, |all, stub| table.storage.prefetch(stub, reads) & all)
     }
 
-    /// Counts a record that is about to be read. Returns a copy of a cold one if so many, or so much, would flush the cache.
+    /// Counts a record that is about to be read. Returns a private copy of a cold record once the search has
+    /// read so much that caching it would flush the cache.
     pub fn copy_of(self, record: &Record) -> Option<Record> {
         self.records.count.set(self.records.count.get() + 1);
         let has_read_much = CACHED_MAX < self.records.count.get() || self.table.needs_relief();
         (record.is_cold() && has_read_much).then(|| self.table.copy(record))
     }
 
-    /// The record may be newer than the document. The index then reports a change of the slot before the search ends.
+    /// Calls `read` on a document's record. The record may be newer than the indexed document. The index then
+    /// reports a change of the slot before the search ends.
     fn read<T>(
         self,
         document: &Document,

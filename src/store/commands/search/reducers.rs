@@ -1,4 +1,4 @@
-//! The functions after `REDUCE` in `FT.AGGREGATE`.
+//! The reducers: the functions after `REDUCE` in `FT.AGGREGATE`.
 
 use super::aggregate::{Row, compare};
 use super::arguments::{Arguments, Parsed, choose, error, parse_number, quoted};
@@ -19,7 +19,7 @@ const REDUCERS: &[(&str, Reducer)] = &[
     ("TOLIST", Reducer::List),
     ("FIRST_VALUE", Reducer::First { is_descending: false }),
 ];
-/// How many of them feature level 3 has.
+/// The number of leading `REDUCERS` that feature level 3 has.
 const LEGACY_REDUCERS: usize = 6;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -33,7 +33,7 @@ pub(super) enum Reducer {
     Deviation,
     Quantile(f64),
     List,
-    /// In the order of a second argument, if it has one.
+    /// The first value, in the order of a second argument if there is one.
     First {
         is_descending: bool,
     },
@@ -42,7 +42,7 @@ pub(super) enum Reducer {
 #[derive(Clone)]
 pub(super) struct Reduction<'a> {
     pub reducer: Reducer,
-    /// The names of the values that it reads, and of its result.
+    /// The names of the values that the reducer reads. `name` is the name of its result.
     pub arguments: Vec<&'a [u8]>,
     pub name: Vec<u8>,
 }

@@ -1,4 +1,4 @@
-//! [`Request`]: the arguments of `FT.SEARCH` or `FT.AGGREGATE`, parsed.
+//! [`Request`]: the parsed arguments of `FT.SEARCH` or `FT.AGGREGATE`. A *coordinator* is the part of a front end that runs a search across partitions.
 
 use super::aggregate::{Pipeline, ROWS_MAX, Step};
 use super::arguments::{Arguments, Parsed, choose, error, quoted, unsupported};
@@ -31,22 +31,26 @@ const SCORERS: &[&str] = &[
     "HAMMING",
 ];
 
-/// A coordinator puts it before the query to ask for [`Request::with_level_3_steps`]. It is not a valid query.
+/// A marker that a coordinator puts before the query to ask for [`Request::with_level_3_steps`]. It is not a
+/// valid query.
 pub(super) const LEVEL_3_STEPS: &[u8] = b"\xff\0level 3";
 
 pub(super) struct Request {
     pub query: Query,
     pub order: Order,
     pub output: Output,
-    /// An aggregation takes only so many of its first matches.
+    /// If set, an aggregation takes only this many of its first matches.
     pub window: Option<usize>,
 }
 
-/// What a coordinator wants of an aggregation. It sends `MARKER`, one of these, the number of matches, and their further arguments.
+/// The kinds of windows, which select the matches that a coordinator wants from an aggregation. It sends
+/// `MARKER`, one of these kinds, the number of matches, and the kind's further arguments.
 pub(super) mod window {
-    /// The next by key, if the steps allow that. The argument is empty, or any byte and the last key.
+    /// The next matches in key order, if the steps allow that. The argument is empty for the first page, and
+    /// otherwise any byte followed by the last key.
     pub const PAGE: &[u8] = b"page";
-    /// The best, or the nearest. The arguments name the three scores of `FT.HYBRID`.
+    /// The matches with the best scores. `VECTOR` is the nearest matches. The arguments name the three scores
+    /// of `FT.HYBRID`.
     pub const TEXT: &[u8] = b"text";
     pub const VECTOR: &[u8] = b"vector";
 }
@@ -54,7 +58,8 @@ pub(super) mod window {
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Order {
     Key,
-    /// The order of scores that depend only on the length of the text. Unlike them, it is not affected by other documents.
+    /// By the length of the text, for scores that depend only on that length. Unlike the scores themselves,
+    /// the length is not affected by other documents.
     Length,
     Score,
     Distance {
@@ -73,14 +78,14 @@ pub(super) enum Output {
     Pipeline(Pipeline),
 }
 
-/// What `FT.SEARCH` returns.
+/// The part of the results that `FT.SEARCH` returns, and what it shows of each.
 pub(super) struct Page {
     pub offset: usize,
     pub count: usize,
     pub has_scores: bool,
     pub has_content: bool,
     pub columns: Vec<Column>,
-    /// The whole document follows the columns.
+    /// Whether the whole document follows the columns.
     pub loads_all: bool,
 }
 
@@ -94,7 +99,7 @@ pub(super) struct Column {
 pub(super) enum Origin {
     Key,
     Score,
-    /// The distance to a probe.
+    /// The distance to the query vector with this index.
     Distance(usize),
     /// A field of the schema, as the document has it.
     Field(usize),
@@ -102,7 +107,7 @@ pub(super) enum Origin {
     SortKey(usize),
     /// A field of a hash, or a JSONPath, that the schema lacks.
     Other(Vec<u8>, Option<Path>),
-    /// A step of an aggregation.
+    /// Computed by a step of an aggregation.
     Stage,
 }
 
@@ -128,8 +133,9 @@ impl Request {
         Ok(request)
     }
 
-    /// An aggregation whose steps have failed on the values of its matches, as in arithmetic on a null. Level 3 may accept those values.
-    /// The query keeps the rules of level 4, so the matches are the same.
+    /// Parses an aggregation with its steps under the rules of feature level 3. It is for steps that have
+    /// failed on the values of the matches, as in arithmetic on a null, which level 3 may accept. The query
+    /// keeps the rules of level 4, so the matches are the same.
     pub fn with_level_3_steps(args: Args<'_>, schema: &Schema, meter: &Meter) -> Parsed<Request> {
         Request::parse_by(Op::FtAggregate, args, schema, [level::METERING, level::GROUPS], meter)
     }
@@ -206,7 +212,7 @@ impl Request {
         }
     }
 
-    /// Whether it finds the nearest vectors, and then orders them by something else.
+    /// Whether the search finds the nearest vectors, and then orders them by something else.
     pub fn ranks_twice(&self) -> bool {
         self.query
             .knn
@@ -224,7 +230,8 @@ impl Request {
     }
 }
 
-/// redis-py names `TFIDF` in every aggregation, so a scorer is refused only where it would show.
+/// Chooses the scorer. redis-py names `TFIDF` in every aggregation, so an unsupported scorer is refused only
+/// where scores affect the reply.
 fn scorer(options: &Options<'_>, query: &Query, uses_scores: bool) -> Parsed<Scorer> {
     let names = if query.scores_per_field { &Scorer::NAMES[..1] } else { Scorer::NAMES };
     let is_unknown = |name: &[u8]| {
@@ -255,7 +262,7 @@ fn filter_order(query: &Query, schema: &Schema, shows_scores: bool) -> Order {
     }
 }
 
-/// Takes an option that both commands have. Returns false if `keyword` is none.
+/// Parses an option that both commands have. Returns false if `keyword` is not one.
 fn parse_option<'a>(
     keyword: &[u8],
     args: &mut Arguments<'a>,
@@ -317,7 +324,7 @@ fn parse_search<'a>(
             b"INFIELDS" => options.fields = Some(args.list("INFIELDS", FIELDS_MAX)?),
             b"SORTBY" => sort = Some((args.value("SORTBY")?, !args.take("ASC") && args.take("DESC"))),
             b"LIMIT" => {
-                // Redis has this limit too.
+                // Redis has this limit too, so exceeding it is an ordinary error.
                 let shared = |refusal: CommandError| CommandError::text(refusal.to_string());
                 page.offset = args.count("the offset of LIMIT", 0, RESULTS_MAX).map_err(shared)?;
                 page.count =
@@ -394,7 +401,8 @@ fn sort_order(name: &[u8], is_descending: bool, schema: &Schema, query: &Query) 
 }
 
 impl Column {
-    /// The columns of `RETURN` or `LOAD`: identifiers, each of which `AS name` may follow. Of equal names the first counts.
+    /// Parses the columns of `RETURN` or `LOAD`: identifiers, each optionally followed by `AS name`. If a
+    /// name repeats, the first counts.
     pub fn list(mut words: &[&[u8]], op: Op, schema: &Schema, query: &Query) -> Parsed<Vec<Column>> {
         let (mut columns, mut names) = (Vec::new(), SortedSet::new());
         while let [identifier, rest @ ..] = words {

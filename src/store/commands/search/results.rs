@@ -25,7 +25,7 @@ use crate::table::record::Record;
 use quorate_core::limits::REPLY_BYTES_MAX;
 use std::cell::OnceCell;
 
-/// What the results of a search are read from.
+/// The state that is needed to read the results of a search.
 #[derive(Clone, Copy)]
 pub(super) struct Context<'a> {
     pub evaluator: Evaluator<'a>,
@@ -33,7 +33,7 @@ pub(super) struct Context<'a> {
 }
 
 pub(super) enum Loaded<'a> {
-    /// The value of a hash's field as it is stored, which may refer to a large one.
+    /// The value of a hash's field as it is stored, which may be a reference to a large value.
     Stored(&'a [u8]),
     Cell(Cell),
 }
@@ -50,11 +50,12 @@ impl Loaded<'_> {
 /// Names and values.
 pub(super) type Pairs<'a> = Vec<(&'a [u8], Loaded<'a>)>;
 
-/// The form in which a `SORTABLE` text is sorted and grouped. The way through upper case makes `ß` equal to `ss`, as in Unicode's folding.
+/// The form in which a `SORTABLE` text is sorted and grouped. Converting to upper case first makes `ß` equal
+/// to `ss`, as in Unicode's case folding.
 pub(super) fn fold_case(text: &[u8], is_legacy: bool) -> Term {
     match std::str::from_utf8(text) {
         Ok(text) if !text.is_ascii() && !is_legacy => {
-            // The dotless i has the upper case of another letter.
+            // Leave the dotless i alone, because its upper case is that of the ordinary i.
             let parts: Vec<String> = text.split('ı').map(str::to_uppercase).collect();
             lowercase(parts.join("ı").as_bytes()).into()
         }
@@ -68,7 +69,7 @@ pub(super) struct Found<'a> {
     slot: u32,
     pub document: &'a Document,
     source: OnceCell<Option<Source<'a>>>,
-    /// It takes a copy of a cold record that is not to enter the cache.
+    /// Holds the private copy of a cold record (one that is only on disk) that should not enter the cache.
     copy: &'a OnceCell<Record>,
 }
 
@@ -119,7 +120,8 @@ impl<'a> Found<'a> {
         }
     }
 
-    /// Whether loading a field would give what the index has. In JSON the index cannot tell arrays, booleans and nulls.
+    /// Whether loading a field would give the value that the index has. For JSON, the index cannot
+    /// distinguish arrays, booleans and nulls.
     pub fn is_indexed_as_stored(&self, field: usize) -> bool {
         let Evaluator { index, query, .. } = self.context.evaluator;
         match self.document.value(field) {
@@ -197,8 +199,8 @@ impl<'a> Found<'a> {
         })
     }
 
-    /// Like `merge_all`, but it merges only with the row's first `named` values. A hash can be larger than the memory, so it stops at
-    /// a size that makes the reply fail anyway.
+    /// Like `merge_all`, but it merges only with the row's first `named` values. A hash can be larger than
+    /// the memory, so this stops at a size that makes the reply fail anyway.
     fn add_all(&self, pairs: &mut Pairs<'a>, named: usize, is_replaced: impl Fn(usize) -> bool) -> Outcome {
         /// RESP adds at least this much to a name and a value.
         const FRAMING_BYTES: usize = 12;
@@ -228,13 +230,15 @@ impl<'a> Found<'a> {
         Ok(())
     }
 
-    /// Adds the whole document to a row. A field that the row already has stays in its place, and `is_replaced` decides its value.
+    /// Adds the whole document to a row. A field that the row already has keeps its position, and
+    /// `is_replaced` decides whether it gets the document's value.
     pub fn merge_all(&self, pairs: &mut Pairs<'a>, is_replaced: impl Fn(usize) -> bool) -> Outcome {
         self.add_all(pairs, pairs.len(), is_replaced)
     }
 }
 
-/// Many columns can name one long value, so it stops at a size that makes the reply fail anyway.
+/// Collects a row's values. Many columns can name one long value, so this stops at a size that makes the
+/// reply fail anyway.
 pub(super) fn collect_pairs<'a>(
     values: impl Iterator<Item = (&'a [u8], Parsed<Loaded<'a>>)>,
 ) -> Parsed<Pairs<'a>> {
@@ -364,12 +368,12 @@ pub(super) fn write_page(
 }
 
 impl Page {
-    /// Those of the ordered matches that are on it.
+    /// The ordered matches that are on this page.
     pub fn of<'s>(&self, slots: &'s [u32]) -> &'s [u32] {
         &slots[self.offset.min(slots.len())..slots.len().min(self.offset + self.count)]
     }
 
-    /// The elements of each result in RESP2.
+    /// The number of elements of each result in RESP2.
     pub fn width(&self) -> usize {
         1 + usize::from(self.has_scores) + usize::from(self.has_content)
     }

@@ -1,4 +1,5 @@
-//! Saved indexes. One is a cache: a restart compares each of its documents with the record, and reads those that differ.
+//! The file format of saved search indexes. A saved index is only a cache: a restart compares each of its
+//! documents with the record, and indexes those that differ again.
 //!
 //! ```text
 //! file         frame... ; each is  length u32 · bytes · checksum 16, and the last is empty. A checksum covers the one before it.
@@ -7,6 +8,9 @@
 //! vectors      count u32 · the entry's row plus 1 as u32 · (state u8 · [slot u32] · [code] · [for each layer: count u32 · row u32...])...
 //! documents    count u32 · (0, or 1 · key · cells · deadline u64 · fingerprint 16 · charge u32 · work u32)...
 //! ```
+//! The `slot u64` is the log position of the index. A `slot u32` is a document's number, and a `code` is its
+//! quantised vector.
+//!
 //! Change the magic whenever the same record would be indexed differently.
 
 use super::account::Cost;
@@ -27,18 +31,19 @@ use std::sync::Arc;
 const MAGIC: &[u8; 8] = b"QUOINDX1";
 const FRAME_BYTES: usize = 256 << 10;
 
-/// The bits of a row's state. A row without any is free.
+/// The bits of a vector row's state. A row without any of them is free.
 const IS_OWNED: u8 = 1;
 const IS_IN_GRAPH: u8 = 2;
 const IS_PENDING: u8 = 4;
 
-/// Follows from an index's definition.
+/// Identifies an index by a hash of its definition.
 pub type IndexId = [u8; 16];
 
-/// An index at one moment, which any thread can write. No batch of its graphs may run until that is done.
+/// A snapshot of an index, which any thread can write to a file. Its vector graphs must not be changed until
+/// that is done.
 pub struct IndexImage {
     schema: Arc<Schema>,
-    /// That of all texts comes first.
+    /// The words of each dictionary, and its number of ids. The dictionary of all `TEXT` fields comes first.
     dictionaries: Vec<(Pages<Word>, u32)>,
     vectors: Vec<Layout>,
     documents: (Pages<Option<Document>>, u32),
@@ -46,7 +51,7 @@ pub struct IndexImage {
 
 /// An index that was read from a file.
 pub struct SavedIndex {
-    /// The last entry that it reflects.
+    /// The last log entry that the index reflects.
     pub slot: Slot,
     pub(super) index: Box<Index>,
 }
@@ -76,7 +81,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Where the next item goes.
+    /// Returns the buffer for the next item, after writing out any full frames.
     fn item(&mut self) -> io::Result<&mut Vec<u8>> {
         while FRAME_BYTES <= self.bytes.len() {
             self.frame(FRAME_BYTES)?;
@@ -105,12 +110,12 @@ impl IndexImage {
         }
     }
 
-    /// Names its file.
+    /// The id that names the index's file.
     pub fn id(&self) -> IndexId {
         self.schema.id
     }
 
-    /// `slot` is that of the last applied entry.
+    /// Writes the index. `slot` is the log position of the last applied entry.
     pub fn write(&self, slot: Slot, out: &mut dyn Write) -> io::Result<()> {
         let out = &mut Writer { out, bytes: [*MAGIC, slot.0.to_le_bytes()].concat(), checksum: [0; 16] };
         put_bytes(out.item()?, &self.schema.definition);
@@ -181,7 +186,7 @@ fn write_vectors(
     Ok(())
 }
 
-/// It passes on only bytes that it has checked.
+/// Reads a file's frames. It returns only bytes whose checksum it has verified.
 struct Reader<'a> {
     file: &'a mut dyn Read,
     bytes: Vec<u8>,
@@ -311,7 +316,8 @@ impl Reader<'_> {
 }
 
 impl SavedIndex {
-    /// Checks the next frame of a file, and returns its length. The last one has none. `checksum` begins as zeros.
+    /// Checks the next frame of a file, and returns its length. The last frame has length 0. `checksum`
+    /// begins as zeros.
     pub fn verify_frame(file: &mut dyn Read, checksum: &mut [u8; 16]) -> io::Result<usize> {
         let mut reader = Reader { file, bytes: Vec::new(), at: 0, checksum: *checksum };
         reader.frame().inspect(|_| *checksum = reader.checksum)

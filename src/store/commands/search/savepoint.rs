@@ -4,7 +4,7 @@ use crate::commands::state::State;
 use crate::commands::types::crdt;
 use crate::table::undo;
 
-/// A state to which records, watches, indexes and events can return.
+/// A point to which records, watches, indexes and events can be rolled back.
 #[must_use]
 pub(crate) struct Savepoint {
     pub table: undo::Savepoint,

@@ -1,4 +1,6 @@
-//! The passes over a group's keys that indexes need after they were created or restored. All indexes share each pass.
+//! Scans a group's keys for search indexes that were just created or restored. Each [`Pass`] is one scan of
+//! all hash buckets, and all indexes share it. A document's *charge* is the bytes that it counts against the
+//! memory limit.
 
 use super::Budget;
 use super::account::Account;
@@ -15,9 +17,9 @@ use quorate_core::base::{SortedMap, Stamp};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Pass {
-    /// Gives each document a charge, or a bound on it.
+    /// Gives each document its charge, or an upper bound of it.
     Charges,
-    /// Replaces the bounds.
+    /// Replaces the bounds with exact charges.
     ExactCharges,
     Documents,
 }
@@ -25,14 +27,14 @@ pub(super) enum Pass {
 pub(super) struct Scan<'a> {
     pub indexes: &'a mut SortedMap<Box<[u8]>, Index>,
     pub coverage: &'a Coverage,
-    /// By `Pass`.
+    /// The read-ahead of values on disk, indexed by `Pass`.
     pub reads: &'a mut [ReadAhead; 3],
     pub table: &'a mut Table,
     pub now: Stamp,
 }
 
 impl Pass {
-    /// The bucket at which an index goes on, unless it is through.
+    /// The bucket at which this pass continues for an index. `None` if the pass is complete.
     pub fn position(self, index: &Index, table: &Table) -> Option<usize> {
         let next = match self {
             Pass::Charges => index.account.as_ref()?.next_bucket,
@@ -78,7 +80,7 @@ impl Scan<'_> {
                 self.reads[pass as usize] = ReadAhead::default();
                 break;
             };
-            // From there on, further indexes take part.
+            // Stop at the next bucket where another index's pass resumes, so that it can join from there.
             let mut end = positions().filter(|next| start < *next).min().unwrap_or(self.table.bucket_count());
             budget.spend(20 * self.indexes.len());
             if budget.may_pause && self.table.storage.has_cold() {
@@ -103,7 +105,8 @@ impl Scan<'_> {
         Readiness::Ready
     }
 
-    /// Returns the end of the buckets whose values have arrived.
+    /// Starts fetching the values of these buckets from disk. Returns the end of the buckets whose values
+    /// have arrived.
     fn fetch(&mut self, pass: Pass, buckets: std::ops::Range<usize>) -> usize {
         let (table, start, indexes, coverage) = (&*self.table, buckets.start, &*self.indexes, self.coverage);
         let needed = move |record| {

@@ -61,9 +61,9 @@ pub(super) const OPTIONS: &[&str] = &["NOFIELDS", "NOOFFSETS", "NOHL", "MAXTEXTF
 pub(crate) struct Schema {
     /// The feature level whose grammar accepted the definition. The index keeps reading it, and its documents, by the rules of that level.
     pub level: u64,
-    /// It has the charges of `level::CAPACITY`.
+    /// Whether the index has the lower memory charges of `level::CAPACITY`.
     pub is_compact: bool,
-    /// The stored `FT.CREATE`. It is empty, like `id`, until that exists.
+    /// The stored `FT.CREATE`. It is empty, like `id`, until the definition has been stored.
     pub definition: Box<[u8]>,
     pub id: IndexId,
     options: SortedSet<&'static str>,
@@ -76,7 +76,7 @@ pub(crate) struct Schema {
     /// `None` for the default list.
     pub stopwords: Option<SortedSet<Vec<u8>>>,
     pub fields: Vec<Field>,
-    /// The number of those that are `is_searched_text`.
+    /// The number of fields for which `is_searched_text` is true.
     pub text_count: usize,
 }
 
@@ -94,7 +94,7 @@ pub(crate) struct Field {
     pub attribute: Attribute,
     pub kind: FieldKind,
     pub flags: Vec<&'static str>,
-    /// The index follows the rules of level 3.
+    /// Whether the index follows the rules of level 3.
     pub is_legacy: bool,
 }
 
@@ -107,7 +107,7 @@ pub(crate) enum FieldKind {
         weight: f64,
     },
     Numeric,
-    /// Its values are numbers, two for each point.
+    /// Points, each stored as two numbers.
     Geo,
     Vector(VectorOptions),
 }
@@ -118,10 +118,12 @@ pub(crate) struct VectorOptions {
     /// The `COMPRESSION` of an `SVS-VAMANA` field.
     pub vamana: Option<&'static str>,
     pub element: (&'static str, Element),
-    /// `FLOAT64`, in an index that was created at `level::METERING`.
+    /// Whether distances are computed in double precision. That is so for `FLOAT64` in an index that was
+    /// created from `level::METERING` on.
     pub is_double: bool,
-    /// Long `COSINE` vectors are truncated to 30 bits after the point. That can change the last bit of a distance, on which replicas
-    /// must agree, so it applies to every index that was created from `level::METERING` on.
+    /// Whether the vectors are truncated to 30 bits after the point, as long `COSINE` vectors are. That can
+    /// change the last bit of a distance, on which replicas must agree, so it applies to every index that was
+    /// created from `level::METERING` on.
     pub is_fixed_point: bool,
     pub dimensions: usize,
     pub metric: (&'static str, Metric),
@@ -155,7 +157,7 @@ impl Schema {
         Ok(schema)
     }
 
-    /// Reads them by the grammar of `level`.
+    /// Parses the arguments by the grammar of `level`.
     pub fn parse_by(args: Args<'_>, level: u64, is_compact: bool) -> Parsed<Schema> {
         let mut args = Arguments(args);
         let mut schema = Schema {
@@ -195,7 +197,8 @@ impl Schema {
         if schema.fields.is_empty() { Err(error("SCHEMA lacks fields")) } else { Ok(schema) }
     }
 
-    /// `front::search` skips these options to find the prefixes.
+    /// Parses one option before `SCHEMA`. `front::search` must be able to skip these options, to find the
+    /// prefixes.
     fn parse_option(&mut self, args: &mut Arguments<'_>) -> Parsed<()> {
         if let Some(option) = OPTIONS.iter().find(|option| args.take(option)) {
             self.options.insert(option);
@@ -229,7 +232,8 @@ impl Schema {
         level::METERING <= self.level && self.options.contains(option)
     }
 
-    /// Whether a record, which may be a stub, has the type of its documents.
+    /// Whether a record has the type of the index's documents. The record may be a stub whose value is on
+    /// disk.
     pub fn takes(&self, record: &Record) -> bool {
         if self.is_json {
             record.kind() == Kind::Json as u8
@@ -238,13 +242,14 @@ impl Schema {
         }
     }
 
-    /// At least the number of fields that read the same field of a hash.
+    /// An upper bound of the number of schema fields that read the same field of a hash.
     pub fn repeats_max(&self) -> u64 {
         let renamed = self.fields.iter().filter(|field| field.attribute.name != field.attribute.identifier);
         1 + renamed.count() as u64
     }
 
-    /// Whether a field is sorted without regard to case. `is_legacy` is that of the query.
+    /// Whether a field is sorted without regard to case. `is_legacy` says whether the query follows the rules
+    /// of level 3.
     pub fn ignores_case(&self, field: usize, is_legacy: bool) -> bool {
         let has = |flag| self.fields[field].has(flag);
         has("SORTABLE") && !has("UNF") && !has("CASESENSITIVE") && (!self.is_json || is_legacy)
@@ -331,7 +336,7 @@ impl Field {
         }
     }
 
-    /// Refuses what cannot work, and adds the flags that Redis implies.
+    /// Refuses invalid combinations of options, and adds the flags that Redis implies.
     fn checked(mut self) -> Parsed<Field> {
         let name = quoted(&self.attribute.name);
         if self.attribute.name.is_empty() {
@@ -396,7 +401,7 @@ impl VectorOptions {
                     ef_construction = parse_count("EF_CONSTRUCTION", value, 1, 4096)?
                 }
                 (b"EF_RUNTIME", true) => ef_runtime = parse_count("EF_RUNTIME", value, 1, 1 << 20)?,
-                // Memory grows on demand.
+                // These two are only validated, because memory grows on demand.
                 (b"INITIAL_CAP", _) if !is_legacy => _ = parse_count("INITIAL_CAP", value, 0, usize::MAX)?,
                 (b"BLOCK_SIZE", _) if !is_legacy => _ = parse_count("BLOCK_SIZE", value, 1, usize::MAX)?,
                 (b"INITIAL_CAP" | b"BLOCK_SIZE", _) | (b"EPSILON", true) => {

@@ -1,17 +1,20 @@
 //! Redis's scorers, which take all text fields of a document as one text, and the statistics that they need.
 //!
-//! The default scorer is `BM25STD` of Redis 8.2: BM25 with k1 = 1.2 and b = 0.75, times the index's `SCORE`. All `TEXT` fields of a
-//! document are one text, without stop words. A word counts as often as its field's `WEIGHT`, and for its stem a fifth as often; both are
-//! rounded down, to at least 1.
+//! The default scorer is `BM25STD` of Redis 8.2: BM25 with k1 = 1.2 and b = 0.75, times the index's `SCORE`.
+//! All `TEXT` fields of a document are one text, without stop words. Each occurrence of a word counts as many
+//! times as its field's `WEIGHT`, and a fifth as many times for the word's stem. Both numbers are rounded
+//! down, to at least 1.
 //!
 //! What each clause adds:
 //!
-//! - a word: the scores of the word and of its stem, so the exact form ranks higher. `$weight` on a single word does not apply to the stem.
+//! - a word: the scores of the word and of its stem, so the exact form ranks higher. `$weight` on a single
+//!   word does not apply to the stem.
 //! - a phrase: the scores of its words.
 //! - `~a`: the score of `a`; to weight it, write `(~a)=>{$weight: 2}`.
 //! - a pattern: the score of the first word or tag, in byte order, that it matches in the document.
 //! - a tag: the score of a word that occurs once. `$weight` on a list of tags applies twice.
-//! - `*`: the same with an IDF of 1, so shorter texts come first; nothing before `KNN`.
+//! - `*`: the score of a word that occurs once and has an IDF of 1, so shorter texts come first. Before `KNN`
+//!   it adds nothing.
 //! - numbers, vectors, `-a`, `ismissing`: nothing.
 
 use super::columns::Columns;
@@ -64,7 +67,7 @@ pub(super) enum Form {
 /// The terms of one document, without stop words.
 #[derive(Default)]
 pub(super) struct Frequencies {
-    /// Each with its weighted occurrences in all fields.
+    /// Each term with its weighted occurrences in all fields.
     pub terms: Vec<((Form, u32), u64)>,
     /// The weighted number of words.
     pub length: u32,
@@ -73,13 +76,13 @@ pub(super) struct Frequencies {
 /// Whether a word of a text field counts for scores.
 fn is_counted(columns: &Columns, field: &Field, id: u32) -> bool {
     let text = columns.text.text(id);
-    // The length is at hand, and the bytes are not.
+    // Test the length first, because reading the bytes costs a cache miss.
     !columns.text.is_stopword(id)
         && (1 < text.len() || **text != *GAP && (!text.is_empty() || field.has("INDEXEMPTY")))
 }
 
 impl Frequencies {
-    /// The dictionary must have the words of `data`.
+    /// Counts the terms in a document's encoded `data`. The dictionary must contain its words.
     pub fn of(columns: &Columns, data: &[u8]) -> Frequencies {
         let (schema, mut all, mut length) = (&columns.schema, Vec::new(), 0u32);
         for (at, field) in schema.fields.iter().enumerate().filter(|(_, field)| field.is_searched_text()) {
@@ -129,7 +132,8 @@ pub(super) fn idf(
     }
 }
 
-/// `words` and `highest` are the document's `length` and `highest`.
+/// The score of one term in a document. `words` is the document's weighted number of words, and `highest` its
+/// highest term frequency.
 pub(super) fn of_term(
     Evaluator { index, query, .. }: Evaluator<'_>,
     [words, highest]: [u32; 2],
@@ -154,7 +158,8 @@ pub(super) fn of_term(
     }
 }
 
-/// The score of a text clause that matches. A term that is in one of the sorted `fields` counts with its occurrences in all.
+/// The score of a text clause that matches. A term that occurs in one of the sorted `fields` counts with its
+/// occurrences in all fields.
 pub(super) fn of_terms(
     evaluator: Evaluator<'_>,
     (slot, document): (u32, &Document),

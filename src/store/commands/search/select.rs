@@ -1,6 +1,6 @@
-//! [`Selector`]: finds the documents that may match a query by postings and ordered sets alone.
+//! [`Selector`]: finds the documents that may match a query, using only the index's posting lists and ordered sets. It returns them as *slots*, their numbers in the index.
 //!
-//! What it does depends only on the numbers of entries, so all replicas choose alike.
+//! Its choices depend only on the sizes of those lists and sets, so all replicas choose alike.
 
 use super::geo;
 use super::index::Index;
@@ -13,14 +13,15 @@ use quorate_core::base::Arrange;
 use std::borrow::Cow;
 use std::ops::{Bound, RangeInclusive};
 
-/// After about this many nanoseconds, further clauses are left to the test of each document, which runs in steps.
+/// After about this many nanoseconds, the remaining clauses are left to the test of each document, which runs
+/// in bounded steps.
 const WORK_MAX: usize = 4_000_000;
 /// Testing a document takes as long as collecting this many entries.
 const ENTRIES_PER_TEST: usize = 64;
 
 pub(super) struct Selection<'a> {
     pub slots: Cow<'a, Slots>,
-    /// All of them match.
+    /// Whether all of the slots match. Otherwise they are only candidates.
     pub is_exact: bool,
 }
 
@@ -47,12 +48,12 @@ impl<'a> Selector<'a> {
         self.among(node, Cow::Borrowed(&self.index.live))
     }
 
-    /// Counts an operation on a set. That on a dense one handles 64 slots at once.
+    /// Counts the work of an operation on a set. An operation on a dense set handles 64 slots at once.
     fn spend(&mut self, len: usize) {
         self.work += 100 + 2 * len.min(self.index.slots.len() / 16);
     }
 
-    /// The result is a subset of `within`.
+    /// Selects the candidates for a clause among `within`.
     fn among(&mut self, node: &'a Node, within: Cow<'a, Slots>) -> Selection<'a> {
         let (index, len) = (self.index, within.len() as usize);
         let exactly = |slots, is_exact| Selection { slots, is_exact };
@@ -117,7 +118,8 @@ impl<'a> Selector<'a> {
         }
     }
 
-    /// The smallest postings come first, so that ranges and patterns can be left to a few tests.
+    /// Intersects the clauses with the smallest posting lists first, so that ranges and patterns can be left
+    /// to the test of a few documents.
     fn intersection(&mut self, nodes: &'a [Node], within: Cow<'a, Slots>) -> Selection<'a> {
         let mut sizes = super::cost::Lookups::default();
         let mut nodes = Vec::from_iter(
@@ -131,7 +133,8 @@ impl<'a> Selector<'a> {
         })
     }
 
-    /// `None` if that takes too long. Each item has cost `work`.
+    /// The union of posting lists, or `None` if that takes too long. `work` is the cost of producing each
+    /// item of `lists`.
     fn union(
         &mut self,
         lists: impl Iterator<Item = Option<&'a Postings>>,
@@ -177,7 +180,7 @@ impl<'a> Selector<'a> {
         )
     }
 
-    /// `None` if testing `tests` documents is faster.
+    /// The documents with a number in one of the ranges, or `None` if testing `tests` documents is faster.
     fn ranges(
         &mut self,
         field: usize,

@@ -18,7 +18,7 @@ use quorate_core::base::{Stamp, level};
 use quorate_resp::blob::Reference;
 use std::borrow::Cow;
 
-/// Stands between the strings of a JSON array, so that a phrase cannot span two of them.
+/// A pseudo-word between the strings of a JSON array, so that a phrase cannot span two of them.
 pub(super) const GAP: &[u8] = b"\0";
 
 pub(super) enum Source<'a> {
@@ -26,12 +26,12 @@ pub(super) enum Source<'a> {
     Json(Json),
 }
 
-/// What a document gives one field of an index.
+/// A document's value for one field of an index.
 pub(super) enum Input {
     Missing,
     /// A JSON null or an array without values, which `INDEXMISSING` counts as present.
     Null,
-    /// Not empty. `is_plain` says that the first is not an element of an array.
+    /// At least one string. `is_plain` says that the first is not an element of an array.
     Strings {
         strings: Vec<Term>,
         is_plain: bool,
@@ -40,13 +40,14 @@ pub(super) enum Input {
     Vector(Vector),
 }
 
-/// One for each field.
+/// One input for each field.
 pub(super) type Inputs = Vec<(Input, Option<SortKey>)>;
 
-/// Redis sorts a field without `SORTABLE` by what `RETURN` would give. For these JSON values that is not what is indexed.
+/// The JSON values whose sort key differs from their indexed value. Redis sorts a field without `SORTABLE` by
+/// the value that `RETURN` would give.
 pub(crate) enum SortKey {
     Null,
-    /// As JSON text.
+    /// An array, which is sorted by its JSON text.
     Array,
 }
 
@@ -117,7 +118,8 @@ impl<'a> Source<'a> {
     }
 }
 
-/// It is equal for equal documents, cached or not. `None` for one with large values, pages or deadlines of fields.
+/// A hash of a record's value. It is equal for equal documents, whether they are in memory or on disk. `None`
+/// for a document with large values, pages or deadlines of fields.
 pub(super) fn fingerprint(record: &Record) -> Option<Fingerprint> {
     let is_whole = match record.cached_view() {
         None => true,
@@ -125,12 +127,13 @@ pub(super) fn fingerprint(record: &Record) -> Option<Fingerprint> {
         Some(_) => record.is_long(),
     };
     let mut fingerprint: Fingerprint = *is_whole.then(|| record.value_digest())?.0.first_chunk()?;
-    // No fingerprint is all zeros, and a hash and a JSON document may have equal bytes.
+    // Include the kind, because a hash and a JSON document may have equal bytes. The high bit keeps a
+    // fingerprint from being all zeros.
     fingerprint[0] = record.kind() | 0x80;
     Some(fingerprint)
 }
 
-/// The stubs that reading a document needs first.
+/// The records that must be fetched from disk before a document can be read.
 pub(super) fn cold_parts<'t>(table: &'t Table, record: &'t Record, schema: &Schema) -> Vec<&'t Record> {
     let chunks = |reference: Reference<'t>| {
         let keys = reference.parts().map(|part| chunk_key(part.chunk));
@@ -155,7 +158,8 @@ pub(super) fn cold_parts<'t>(table: &'t Table, record: &'t Record, schema: &Sche
     parts
 }
 
-/// The fields of a document share one limit. In an older index each has its own, and is missing beyond it.
+/// The values that a field's path selects. All fields of a document share one limit on visits. In an index
+/// with the rules of level 3, each field has its own limit, and counts as missing if it exceeds that.
 fn select<'j>(field: &Field, root: &'j Json, allowance: &mut Allowance) -> Result<Vec<&'j Json>, String> {
     let Some(path) = &field.attribute.path else { return Ok(Vec::new()) };
     if field.is_legacy {
@@ -165,7 +169,7 @@ fn select<'j>(field: &Field, root: &'j Json, allowance: &mut Allowance) -> Resul
     selected.ok_or_else(|| allowance.refuse("the paths of the index visit too many values".into()))
 }
 
-/// The selected values, with the elements of each array in its place.
+/// The selected values, with each array replaced by its elements.
 pub(super) fn flattened<'j>(selected: &[&'j Json]) -> impl Iterator<Item = &'j Json> {
     selected.iter().flat_map(|value| value.as_array().unwrap_or(std::slice::from_ref(*value)))
 }

@@ -1,4 +1,4 @@
-//! How text becomes words, and the patterns that match words and tags.
+//! Splits text into words and stems them, for search. It also has the patterns that match words and tags.
 
 use super::containment::contain;
 use quorate_core::base::SortedMap;
@@ -32,14 +32,14 @@ pub(super) const LANGUAGES: &[(&str, Algorithm)] = &[
     ("turkish", Algorithm::Turkish),
 ];
 
-/// The stop words of an index that names none, as in Redis.
+/// The default stop words, as in Redis.
 pub(super) const STOPWORDS: &[&str] = &[
     "a", "an", "and", "are", "as", "at", "be", "but", "by", "for", "if", "in", "into", "is", "it", "no",
     "not", "of", "on", "or", "such", "that", "the", "their", "then", "there", "these", "they", "this", "to",
     "was", "will", "with",
 ];
 
-/// Whether the byte is part of a word. A backslash makes the byte after it one too.
+/// Whether the byte is part of a word. A backslash also makes the next byte part of the word.
 pub(super) fn is_word_byte(byte: u8) -> bool {
     !byte.is_ascii() || byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'\\')
 }
@@ -102,7 +102,8 @@ pub(super) fn words(mut text: &[u8]) -> impl Iterator<Item = Vec<u8>> {
 #[derive(Clone, Copy)]
 pub(crate) struct Stemming {
     pub algorithm: Algorithm,
-    /// An index from below `level::METERING` stems short words too, and keeps the Greek stemmer that panics on some words.
+    /// Whether the index is from below `level::METERING`. Such an index stems short words too, and keeps the
+    /// Greek stemmer that panics on some words.
     pub is_legacy: bool,
 }
 
@@ -111,8 +112,9 @@ pub(super) fn stem(language: Option<Stemming>, word: &[u8]) -> Vec<u8> {
     query_stem(language.filter(|language| language.is_legacy || STEMMED_BYTES_MIN <= word.len()), word)
 }
 
-/// A word on which the stemmer fails is its own stem. Words with digits or punctuation are identifiers: if `ann.note` found
-/// `ann.notes`, LangGraph would delete the keys of another namespace.
+/// The stem of a word in a query. A word on which the stemmer fails is its own stem. Words with digits or
+/// punctuation are identifiers, and are not stemmed: if `ann.note` found `ann.notes`, LangGraph would delete
+/// the keys of another namespace.
 pub(super) fn query_stem(language: Option<Stemming>, word: &[u8]) -> Vec<u8> {
     let is_prose = || word.iter().all(|b| !b.is_ascii() || b.is_ascii_alphabetic());
     let language = language.filter(|_| word.len() <= STEMMED_BYTES_MAX && is_prose());
@@ -134,7 +136,7 @@ pub(super) enum Pattern {
     Suffix(Vec<u8>),
     Infix(Vec<u8>),
     Wildcard(Arc<Wildcard>),
-    /// Within this Levenshtein distance.
+    /// Matches the words within this Levenshtein distance.
     Fuzzy(Vec<char>, usize),
 }
 
@@ -142,9 +144,9 @@ pub(super) enum Pattern {
 /// backtracking would take the length of the word times that of the pattern.
 #[derive(PartialEq, Debug)]
 pub(super) struct Wildcard {
-    /// The states that a character leaves for the next.
+    /// For each character, the states that advance on it.
     literal: SortedMap<char, Vec<u64>>,
-    /// The states before a `?`, and those with a `*`.
+    /// The states that advance on any character (`?`). `any` has the states that loop on any character (`*`).
     one: Vec<u64>,
     any: Vec<u64>,
     last: usize,
@@ -214,7 +216,8 @@ impl Pattern {
     }
 }
 
-/// Tries each kind of edit at the first difference. The distance is at most 3, so that is linear in the lengths.
+/// Whether the Levenshtein distance is at most `distance`. It tries each kind of edit at the first
+/// difference. `distance` is at most 3, so the time is linear in the lengths.
 fn is_within(a: &[char], b: &[char], distance: usize) -> bool {
     if distance < a.len().abs_diff(b.len()) {
         return false;

@@ -65,15 +65,19 @@ pub(super) fn term_length(text: &[u8]) -> usize {
     word_length(text).max(number_length(text))
 }
 
-/// Whether a number, a parameter or a pattern is next. Redis joins those to the clause before them, ahead of `-`, `~` and `@field:`.
+/// Whether a number, a parameter or a pattern is next. Redis binds those to the preceding clause more tightly
+/// than `-`, `~` and `@field:`.
 pub(super) fn binds_tightly(text: &[u8]) -> bool {
     let len = term_length(text);
     matches!(text, [b'$' | b'%' | b'*', ..] | [b'w', b'\'' | b'"', ..])
         || (0 < len && (len == number_length(text) || text.get(len) == Some(&b'*')))
 }
 
-/// A tag without quotes: its terms, with one space between them. Punctuation that is a syntax error in Redis is taken literally. Otherwise
-/// the error is a character that Redis would drop, and so look for another tag than the one that was written.
+/// Reads a tag without quotes as its terms, with one space between them.
+///
+/// A tag with punctuation that is a syntax error in Redis is taken literally. Otherwise, a character that
+/// Redis would silently drop is returned as the error, because Redis would look for another tag than the one
+/// that was written.
 pub(super) fn bare_tag(mut text: &[u8]) -> Result<Vec<u8>, u8> {
     let (mut tag, mut dropped, mut is_literal) = (Vec::new(), None, false);
     while let [first, ..] = *text {

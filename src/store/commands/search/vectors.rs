@@ -1,10 +1,11 @@
-//! [`Vectors`]: the codes of one field's vectors, and which of them are in its graph.
+//! [`Vectors`]: the quantised vectors (*codes*) of one field of a search index, and which of them are in the field's HNSW graph. Each code is stored in a *row*. A *slot* is a document's number in the index.
 //!
-//! A changed vector gets a new row, and is *pending* until a batch has put that into the graph. A search compares all pending vectors
-//! itself, so it sees every write. The graph leads through deleted rows until a *sweep* has repaired all links to them.
+//! A changed vector gets a new row, and is *pending* until a background batch has put that row into the
+//! graph. A search compares all pending vectors directly, so it sees every write. The graph keeps deleted
+//! rows until a *sweep* has repaired all links to them.
 //!
-//! Of equal codes only the first enters the graph, and stands for its *copies*. They would otherwise fill the candidates of every walk
-//! that comes near them.
+//! Of equal codes only the first enters the graph, and stands for its *copies*. They would otherwise fill the
+//! candidate list of every graph search that comes near them.
 
 use super::Budget;
 use super::elements::Vector;
@@ -22,37 +23,41 @@ use std::sync::Arc;
 const GRAPH_VECTORS_MIN: u64 = 1024;
 /// A search follows at least this many candidates. Clients send Redis's default of 10, whose recall is poor.
 pub(super) const BREADTH_MIN: usize = 128;
-/// A search of a graph does not pause. What asks for more than these limits is searched exactly.
+/// A search of a graph cannot pause, so its size is limited. A query or a field that asks for more than these
+/// limits is searched exactly.
 pub(super) const BREADTH_MAX: usize = 1024;
 const CONSTRUCTION_BREADTH_MAX: usize = 1024;
 const LINKS_MAX: usize = 128;
-/// The rows of a batch.
+/// The most rows in one batch of insertions. `REPAIRED_MAX` is the same for repairs.
 const INSERTED_MAX: usize = 1024;
 const REPAIRED_MAX: usize = 8192;
-/// A sweep begins when there is one deleted row for this many others.
+/// A sweep begins when there is one deleted row for this many rows in the graph.
 const LINKED_PER_DELETED: u64 = 10;
 /// About how many nanoseconds one insertion or repair takes.
 const INSERTION_WORK: usize = 150_000;
 const REPAIR_WORK: usize = 10_000;
-/// A loaded graph is built again if it has more copies than this. Release 0.3.0 has linked them.
+/// A loaded graph is built again if more than this many copies are linked in it. Release 0.3.0 put copies
+/// into the graph.
 const LINKED_COPIES_MAX: usize = 32;
 const ABSENT: u32 = u32::MAX;
 
 impl VectorOptions {
-    /// The memory charge depends on it, so changing it needs a new feature level.
+    /// Whether the field gets a graph. The memory charge depends on this, so changing it needs a new feature
+    /// level.
     pub fn has_graph(&self) -> bool {
         self.is_hnsw && self.m <= LINKS_MAX && self.ef_construction <= CONSTRUCTION_BREADTH_MAX
     }
 }
 
-/// What a saved index has of a field.
+/// The part of a vector field that a saved index stores.
 #[derive(Clone)]
 pub(super) struct Layout {
     pub rows: Rows,
     /// All rows are below this.
     pub end: u32,
     pub graph: Option<Graph>,
-    /// The slots whose rows have yet to enter the graph. Without one, it is empty. In a saved index it includes the copies.
+    /// The slots whose rows have yet to enter the graph. It is empty without a graph. In a saved index it
+    /// includes the copies.
     pub pending: Slots,
     /// The deleted rows that the graph still has.
     pub deleted: RoaringBitmap,
@@ -61,7 +66,7 @@ pub(super) struct Layout {
 pub(crate) struct Vectors {
     pub options: VectorOptions,
     pub(super) layout: Layout,
-    /// By slot.
+    /// The row of each slot, or `ABSENT`.
     row_of: Vec<u32>,
     count: u64,
     free: RoaringBitmap,
@@ -69,7 +74,7 @@ pub(crate) struct Vectors {
     outliers: Slots,
     /// If the field may have a graph: the hash of each distinct code, and its first row.
     distinct: BTreeSet<(u32, u32)>,
-    /// The slots of the copies, by that row, and all together.
+    /// The slots of the copies, by the first row with their code. `copied` is the union of them all.
     copies: BTreeMap<u32, Slots>,
     copied: Slots,
     batch: Option<Arc<Batch>>,
@@ -77,7 +82,7 @@ pub(crate) struct Vectors {
     sweep: Option<(RoaringBitmap, Range<u32>)>,
     /// The deleted rows that must not be saved again.
     erased: RoaringBitmap,
-    /// The graph has panicked. The field is searched exactly from then on.
+    /// Whether the graph has panicked. The field is searched exactly from then on.
     pub has_failed: Cell<bool>,
 }
 
@@ -204,14 +209,15 @@ impl Vectors {
         (hash, rows.find(|other| codes.get(*other) == code))
     }
 
-    /// Makes a row the first with its code, or else returns the one that is.
+    /// Registers a row as the first with its code. If another row already is the first, returns that row
+    /// instead.
     fn register(&mut self, row: u32) -> Option<u32> {
         let (hash, first) = self.lookup(row);
         self.distinct.extend(first.is_none().then_some((hash, row)));
         first
     }
 
-    /// Makes a vector that is not in the graph pending, or a copy.
+    /// Marks a vector that is not in the graph as pending, or as a copy.
     fn enqueue(&mut self, slot: u32, row: u32) {
         if !self.options.has_graph() || self.outliers.contains(slot) {
             return;
@@ -225,7 +231,8 @@ impl Vectors {
         }
     }
 
-    /// Undoes `register` and `enqueue` for a row that is about to be deleted. A copy takes the place of a first row.
+    /// Undoes `register` and `enqueue` for a row that is about to be deleted. If it was the first with its
+    /// code, one of its copies takes its place.
     fn unregister(&mut self, slot: u32, row: u32) {
         let (hash, Some(first)) = self.lookup(row) else { return };
         let mut copies = self.copies.remove(&first).unwrap_or_default();
@@ -322,7 +329,8 @@ impl Vectors {
             && !(self.has_failed.get() && self.layout.graph.is_some())
     }
 
-    /// Takes note of a batch that has finished, and returns about the nanoseconds that it took.
+    /// Applies the results of a batch that has finished, and returns the approximate nanoseconds that it
+    /// took.
     pub fn settle(&mut self) -> usize {
         let Some(batch) = self.batch.take_if(|batch| batch.is_finished()) else { return 0 };
         self.has_failed.set(self.has_failed.get() || batch.has_failed());
@@ -350,7 +358,7 @@ impl Vectors {
             return self.batch.as_ref();
         }
         let (linked, deleted) = (self.linked(), self.layout.deleted.len());
-        // Too few rows would be left to repair the links.
+        // Rebuild the graph if it has failed, or if too few rows are left to repair the links.
         if self.layout.graph.is_some() && (self.has_failed.get() || 2 * linked < deleted) {
             self.drop_graph();
         } else if self.sweep.is_none() && (linked < LINKED_PER_DELETED * deleted || !self.erased.is_empty()) {
@@ -377,12 +385,13 @@ impl Vectors {
         Some(self.batch.insert(Arc::new(Batch::new(graph, &self.layout.rows, operation, items))))
     }
 
-    /// Whether a walk of the graph would spare most of a scan.
+    /// Whether a search of the graph would save most of the work of a scan.
     pub fn has_useful_graph(&self) -> bool {
         !self.has_failed.get() && GRAPH_VECTORS_MIN.max(self.count - self.copied.len()) <= 2 * self.linked()
     }
 
-    /// The slots that a search must compare after a walk has found these.
+    /// The slots that a search must compare after the graph has yielded `found`: those, the pending vectors,
+    /// their copies, and the vectors that cannot be quantised.
     pub fn candidates(&self, found: Vec<u32>) -> Slots {
         let firsts = Slots::from_iter(found) | &self.layout.pending;
         let mut lists = vec![&firsts, &self.outliers];

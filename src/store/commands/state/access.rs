@@ -6,7 +6,7 @@ use crate::table::record::Record;
 use quorate_resp::acl::{Budget, Listener, User, decode_list, decode_number};
 use std::sync::Arc;
 
-/// What the state machine keeps about users beside the record. No part of the state.
+/// The access control context of the running entry and command. It is not part of the replicated state.
 #[derive(Default)]
 pub(crate) struct Access {
     /// The rules for the running command, if it has any.
@@ -14,12 +14,13 @@ pub(crate) struct Access {
     /// The last scope, kept so that a user's next command need not parse it again.
     pub last: Option<Box<Scope>>,
     pub listener: Option<Arc<dyn Listener>>,
-    /// Whether zero trust applies to the running entry, and what it leaves to the submitter.
+    /// Whether zero trust applies to the running entry. `author` then says what the entry's submitter may
+    /// change.
     pub is_guarded: bool,
     pub author: Option<Author>,
 }
 
-/// `Access::author` is `None` where any write is allowed.
+/// The kind of submitter of the running entry. `Access::author` is `None` where any write is allowed.
 pub(crate) enum Author {
     Node,
     /// A native client in a group that does not know its rules.
@@ -35,7 +36,7 @@ pub(crate) struct Scope {
     pub fingerprint: u64,
     /// Whether this replica replies, and so logs denials.
     pub is_answered: bool,
-    /// That of the command which `metered` runs.
+    /// The pattern matching budget of the command that `metered` runs.
     pub budget: Budget,
 }
 

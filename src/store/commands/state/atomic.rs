@@ -5,16 +5,17 @@ use crate::error::CommandError;
 use quorate_core::limits::REPLY_BYTES_MAX;
 use quorate_core::machine::Replies;
 
-/// The running transaction or script.
+/// The state of the running transaction or script.
 #[derive(Default)]
 pub(crate) struct Atomic {
-    /// Whether a limit that refuses a command stops it.
+    /// Whether a command that a limit refuses stops the whole transaction or script.
     pub is_active: bool,
     /// Why it was stopped.
     pub stop: Option<CommandError>,
-    /// Whether it has run a write. A transaction always counts as such.
+    /// Whether a write has run. A transaction always counts as having written.
     pub has_written: bool,
-    /// The group is finding out whether its share of a transaction across partitions fits.
+    /// Whether this is a trial run, in which the group checks that its share of a transaction across
+    /// partitions stays within the limits.
     pub is_rehearsal: bool,
     /// During a tentative step: its writes, each a frame `Verb::Run [seed u64] [command]`.
     pub writes: Option<Vec<u8>>,
@@ -28,7 +29,7 @@ pub(crate) fn note_error(state: &mut State, error: &CommandError) {
     let atomic = &mut state.entry.atomic;
     if atomic.is_active && atomic.stop.is_none() && error.is_limit() {
         atomic.stop = Some(match error {
-            // It shares its space with no other command, so a retry would not help.
+            // The reply shares its space with no other command, so a retry would not help.
             RepliesTooLong { .. } | ReplyLost { .. } => ReplyTooLong { limit: REPLY_BYTES_MAX },
             _ => error.clone(),
         });

@@ -13,15 +13,16 @@ use quorate_resp::blob::{Reference, mark_values};
 #[derive(Default)]
 pub(crate) struct Policy {
     pub policy: Eviction,
-    /// The limit, while an entry of a cache runs; else 0.
+    /// The memory limit while an entry of a group with eviction runs, and otherwise 0.
     pub bytes: u64,
     /// Whether the running entry records the use of keys.
     pub follows_use: bool,
     /// Whether the running entry follows the rules of feature level 5.
     pub checks_fit: bool,
-    /// Whether a script may pass the limit by its overdraft.
+    /// Whether a script may exceed the limit by a margin (see `overdrawn`).
     pub has_overdraft: bool,
-    /// When the entry began: the bytes of the hidden records, which are never evicted, and those of the uploads.
+    /// The bytes of the hidden records, which are never evicted, when the entry began. `staged_bytes` is the
+    /// same for uploads.
     pub hidden_bytes: u64,
     pub staged_bytes: u64,
 }
@@ -30,7 +31,7 @@ pub(crate) fn is_volatile(policy: Eviction) -> bool {
     matches!(policy, VolatileLru | VolatileLfu | VolatileRandom | VolatileTtl)
 }
 
-/// The limit as it would be after every key that may go had gone.
+/// The memory limit and usage as they would be after evicting every evictable key.
 #[inline(never)]
 pub(crate) fn emptied(state: &State) -> Limit {
     let Policy { bytes, hidden_bytes, has_overdraft, policy, .. } = state.entry.eviction;
@@ -49,7 +50,7 @@ fn extended_key<'a>(command: &Command<'a>) -> Option<&'a [u8]> {
     let replaces = match command.op {
         Set | Setex | Psetex | Setnx | Getset | Mset | Msetnx | Restore | Copy | Rename | Renamenx => true,
         Zrangestore | JsonMset => true,
-        // Its growth includes the offset.
+        // The growth of `SETRANGE` already includes the offset.
         Setrange => true,
         JsonSet => matches!(command.args().nth(1), Some(b"$" | b".")),
         op => stores_result(op),
@@ -73,12 +74,12 @@ pub(crate) fn never_fits<'a>(
                 values.filter_map(|(arg, _)| Reference::parse(arg)).map(|it| it.len() as u64).sum::<u64>();
         }
         let Some(key) = extended_key(&command).filter(|key| !seen.contains(key)) else { continue };
-        // `emptied` has counted the keys that cannot go.
+        // `emptied` has already counted the keys that cannot be evicted.
         let may_go =
             |record: &&Record| !is_volatile(state.entry.eviction.policy) || record.deadline() != Stamp::ZERO;
         let record = state.table.peek(state.table.place(key), key).filter(|it| !it.is_expired(state.now));
         needed += record.filter(may_go).map_or(0, usage::size);
-        // A single command allocates nothing.
+        // Skip the insertion for the last command, so that a single command allocates nothing.
         if commands.peek().is_some() {
             seen.insert(key);
         }

@@ -1,7 +1,8 @@
-//! [`Limit`]: a group's memory limit or a user's quota, with what counts against it.
+//! [`Limit`]: a group's memory limit or a user's quota, with the usage that counts against it.
 //!
-//! From feature level 4 on, a model reserves the memory of its future rounds, so that other keys cannot stop its training. Commands that
-//! Redis allows in a full store may pass the limit by a margin. Changing these rules needs a new feature level.
+//! From feature level 4 on, a model reserves the memory of its future training rounds, so that other keys
+//! cannot stop its training. Commands that Redis allows in a full store may exceed the limit by a margin.
+//! Changing these rules needs a new feature level.
 
 use super::State;
 use crate::error::Outcome;
@@ -13,7 +14,7 @@ use quorate_resp::blob::Reference;
 
 /// The margin is a quarter of the limit, and this many bytes more.
 const MARGIN_BYTES: u64 = 16 << 20;
-/// What a chunk adds to the store beside its bytes, at most.
+/// The most logical bytes that a chunk adds to the store beyond its length.
 pub(crate) const CHUNK_OVERHEAD: u64 = 256;
 
 #[derive(Clone, Copy)]
@@ -24,7 +25,9 @@ pub(crate) struct Limit {
 }
 
 impl Limit {
-    /// Not if the limit was lowered, or the models are older than feature level 4. Nothing is reserved then, or no key could be written.
+    /// Whether the models' reservations fit within the limit. They may not if the limit was lowered, or if
+    /// the models predate feature level 4. Nothing is reserved then, because otherwise no key could be
+    /// written.
     #[inline]
     pub fn covers_models(self) -> bool {
         self.reserved.total <= self.bytes
@@ -42,12 +45,13 @@ impl Limit {
     }
 }
 
-/// Admits a command that runs in a full store although it may add `growth` bytes.
+/// Admits a command that is allowed in a full store, unless its `growth` bytes would exceed the limit plus
+/// the margin.
 pub(crate) fn admit_within_margin(state: &State, growth: u64) -> Outcome {
     if growth == 0 || state.entry.memory_max == 0 || state.level < level::METERING {
         return Ok(());
     }
-    // Uploads have an allowance of their own, and end by themselves.
+    // Uploads do not count, because they have their own limit and expire by themselves.
     let used = |limit: Limit| limit.used.saturating_sub(state.table.blobs().staged_bytes());
     match state.find_limit(|limit| limit.ceiling() < used(limit) + growth) {
         Some(_) => Err(state.out_of_memory()),
@@ -60,7 +64,7 @@ pub(crate) fn overdrawn(limit: u64) -> u64 {
     limit.saturating_add((limit / 8).min(64 * MIB as u64))
 }
 
-/// At least the logical bytes of all unfinished uploads.
+/// An upper bound of the logical bytes of all unfinished uploads.
 pub(crate) fn staged_weight(state: &State) -> u64 {
     state.table.blobs().staged_bytes() + CHUNK_OVERHEAD * state.table.blobs().staged_chunks()
 }
@@ -71,7 +75,7 @@ pub(crate) fn running_chunks(state: &State) -> Reference<'_> {
     stored.and_then(Reference::parse).unwrap_or_default()
 }
 
-/// Whether a command builds a collection from whole others.
+/// Whether a command stores a union, intersection or difference of other collections.
 #[inline]
 pub(crate) fn stores_result(op: Op) -> bool {
     use Op::*;

@@ -34,18 +34,19 @@ use std::cell::Cell;
 /// Runs one command and appends its reply. Scripts and commands that wrap others get it as an argument, because they lie below `execute`.
 pub(crate) type Executor = fn(&mut State, &Command<'_>, Option<&mut Replies>);
 
-/// The records at a moment of the log, and what follows from them. Snapshots and digests cover all of it but `entry` and `local`.
+/// The records at one point of the log, and the data derived from them. Snapshots and digests cover all of it
+/// but `entry` and `local`.
 pub(crate) struct State {
     pub group: GroupId,
     pub table: Table,
     pub routing: Routing,
     /// The keys that the group owns, if not all. It follows from the group's class.
     pub share: Option<share::Share>,
-    /// The time of the last applied entry. A record whose deadline it has reached cannot be seen.
+    /// The timestamp of the last applied entry. A record is invisible once this has reached its deadline.
     pub now: Stamp,
     /// The feature level in force. The applier supplies it with each batch.
     pub level: u64,
-    /// Set if the group is eventual.
+    /// The CRDT state, if the group is eventually consistent.
     pub crdt: Option<Box<super::types::crdt::Replica>>,
     /// Whether a resize has yet to fill the group.
     pub is_importing: bool,
@@ -53,28 +54,30 @@ pub(crate) struct State {
     pub local: LocalCaches,
 }
 
-/// What holds while one entry or read runs. What a write may depend on is equal on all replicas.
+/// The context of the running entry or read. Every field that a write may depend on is equal on all replicas.
 pub(crate) struct EntryContext {
-    /// Who has submitted the entry.
+    /// The front end that submitted the entry.
     pub origin: Origin,
-    /// The random choices of reads. It is seeded with each entry's slot.
+    /// The random generator for reads. It is seeded with each entry's slot.
     pub prng: Prng,
-    /// Those of writes, such as SPOP. Replicas that owe no reply skip reads, so `prng` does not advance alike on all of them.
+    /// The random generator for writes, such as SPOP. It is separate because replicas that do not answer the
+    /// client skip reads, so `prng` does not advance equally on all of them.
     pub write_prng: Prng,
     /// The limit on logical bytes; 0 for none.
     pub memory_max: u64,
-    /// The members are out of memory, so nothing is free, whatever the limit is.
+    /// Whether the members are out of physical memory. No bytes are free then, whatever the limit is.
     pub is_full: bool,
     pub eviction: eviction::Policy,
-    /// What the entry has been charged so far (`work`).
+    /// The work that the entry has been charged so far (see the module `work`).
     pub work: u64,
     /// The work of the running command, which is charged when it ends.
     pub measured: Cell<u64>,
-    /// The cost of the replies to the entry's named commands and transactions, which every replica produces.
+    /// The cost of the replies to the entry's `ONCE` commands and transactions, which every replica produces.
     pub named_reply_bytes: usize,
-    /// The space for the replies to its writes.
+    /// The space that is reserved for the replies to the entry's writes.
     pub reserve: Reserve,
-    /// While a staged command runs: the fingerprint of its large values, and the key of its upload.
+    /// While a large command that was uploaded in chunks runs, the fingerprint of its large values. `upload`
+    /// is then the key of its upload.
     pub staged: Option<u64>,
     pub upload: Option<Vec<u8>>,
     /// The rules of the running command's user.
@@ -85,12 +88,13 @@ pub(crate) struct EntryContext {
     pub held_locks: Vec<Locks>,
 }
 
-/// What only this replica has. No reply depends on it.
+/// State that is local to this replica. No reply depends on it.
 #[derive(Default)]
 pub(crate) struct LocalCaches {
     /// The compiled sandbox of scripts, once one has run.
     pub sandbox: Option<Vec<u8>>,
-    /// Set while an entry runs that a damaged value would undo.
+    /// Restores the script cache if the entry is undone. Set while an entry runs that a corrupt value on disk
+    /// could cause to be undone.
     pub original_scripts: Option<scripts::Original>,
     /// The contents of the indexes.
     pub search: super::search::Search,
@@ -98,7 +102,7 @@ pub(crate) struct LocalCaches {
     pub models: super::types::model::Progress,
     /// Set while this replica copies the group for a resize.
     pub source: Option<Box<super::resize::source::Source>>,
-    /// What the front ends have yet to learn.
+    /// The events that have not been passed to the front ends yet.
     pub events: Events,
     pub statistics: super::statistics::Statistics,
 }
@@ -126,17 +130,17 @@ impl Default for EntryContext {
     }
 }
 
-/// What the commands of a transaction across partitions do differently.
+/// How commands behave within a transaction across partitions.
 #[derive(Default)]
 pub(crate) enum Mode {
-    /// They belong to none.
+    /// The commands are not part of such a transaction.
     #[default]
     Whole,
-    /// `EXEC` only tells whether it would run.
+    /// `EXEC` only reports whether it would run.
     Check,
     /// `EXEC` has passed that check, and must run because other partitions do.
     Admitted,
-    /// The same, but `JSON.MSET` stores nothing.
+    /// Like `Admitted`, but `JSON.MSET` stores nothing.
     Rehearsal,
     /// `ONCE` only repeats a recorded reply.
     LookUp,
@@ -164,12 +168,13 @@ impl State {
     pub fn keys(&self) -> usize {
         self.table.keys()
     }
-    /// How many of them expire.
+    /// The number of those keys that have a deadline.
     pub fn expiring(&self) -> usize {
         self.table.deadlines().len().saturating_sub(self.table.hidden().len() + self.table.blobs().expiring())
     }
 
-    /// Whether another transaction has locked a key of a command that was not known when its entry began.
+    /// Whether another transaction has locked a key of the command. It is for commands whose keys were not
+    /// known when the entry began, such as a script's calls.
     #[inline]
     pub fn is_locked(&self, command: &Command<'_>) -> bool {
         self.entry.held_locks.iter().any(|held| {
@@ -187,7 +192,8 @@ impl State {
         }
         record(&mut self.local.events, class, event, key);
     }
-    /// Reports work of the running command. In a write it must not depend on whether, or how far, the reply is made.
+    /// Adds to the work of the running command. In a write, the amount must not depend on whether, or how
+    /// far, the reply is written.
     #[inline]
     pub fn measure(&self, work: u64) {
         self.entry.measured.set(self.entry.measured.get().saturating_add(work));
@@ -195,7 +201,8 @@ impl State {
     /// Removes up to `count` records that had expired at `time`. An eventual group needs `crdt::purge` instead.
     pub fn purge(&mut self, time: Stamp, count: usize) {
         let State { routing, table, local: LocalCaches { events, statistics, .. }, .. } = self;
-        // The groups that replace a frozen one report its keys.
+        // A frozen group is being replaced by a resize, and the groups that replace it report the expiry of
+        // its keys.
         table.purge(time, count, |key| {
             if !routing.is_frozen() {
                 statistics.add(Count::Expired, u64::from(!is_hidden(key)));
@@ -203,7 +210,8 @@ impl State {
             }
         });
     }
-    /// Whether the command could take the records past their bound: the same at every replica, for it follows from state and entry alone.
+    /// Whether the command could exceed a memory limit. The result is the same on every replica, because it
+    /// depends only on the state and the entry.
     #[inline(always)]
     pub fn is_full_for(&self, command: &Command<'_>) -> bool {
         if self.entry.memory_max == 0 {
@@ -227,7 +235,8 @@ impl State {
             _ => command.growth(),
         }
     }
-    /// Whether this many more logical bytes would pass a bound that is not 0, or the quota of the command's user.
+    /// Whether adding `growth` logical bytes would exceed the group's limit, which must not be 0, or the
+    /// quota of the command's user.
     #[inline(always)]
     pub fn is_full_by(&self, growth: u64) -> bool {
         0 < growth
@@ -244,7 +253,8 @@ impl State {
         let names_setting = self.entry.is_full && level::ATOMICITY <= self.level;
         if names_setting { CommandError::OutOfRam } else { CommandError::OutOfMemory }
     }
-    /// The group's limit, which must not be 0, or else the quota of the command's user, if it `refuses` the command.
+    /// Returns the first limit for which `refuses` is true: the group's limit, which must not be 0, or the
+    /// quota of the command's user.
     #[inline(always)]
     pub fn find_limit(&self, refuses: impl Fn(Limit) -> bool) -> Option<Limit> {
         let (used, reserved) = (self.table.used_memory(), self.table.timers().reserved());
@@ -269,7 +279,8 @@ impl State {
         }
         self.entry.access.scope.as_ref()?.memory.as_ref()?.find_limit(self, refuses)
     }
-    /// Like `Table::used_memory`, which may count bounds on the charges of indexes.
+    /// Like `Table::used_memory`, but exact. That method may count upper bounds for the memory of search
+    /// indexes.
     #[inline]
     pub fn exact_memory(&self) -> u64 {
         let search = &self.local.search;
@@ -279,12 +290,12 @@ impl State {
     pub fn source_weight(&self, command: &Command<'_>) -> u64 {
         command.args().next().and_then(|key| self.peek(key)).map_or(0, Record::size)
     }
-    /// The record of `key`, if it can be seen.
+    /// The record of `key`, unless it is absent or has expired.
     #[inline]
     pub fn look(&self, key: &[u8]) -> Option<&Record> {
         self.peek(key).map(|record| self.table.load(record))
     }
-    /// Like `look`, but it may return a stub, and so never reads the disk.
+    /// Like `look`, but never reads the disk, so it may return a stub without the value.
     pub fn peek(&self, key: &[u8]) -> Option<&Record> {
         let found = self.table.peek(self.table.place(key), key).filter(|r| !r.is_expired(self.now));
         if found.is_none() {
@@ -324,13 +335,13 @@ impl State {
         self.table.update(place, key, |record| record.fields_mut().map(|fields| fields.remove(mark, name)));
     }
 
-    /// Where `key` belongs, and its record if it can be seen. One that is expired is gone afterwards, so that what a command makes in
-    /// its place inherits nothing.
+    /// Returns the table position of `key`, and its record unless that has expired. An expired record is
+    /// removed, so that a new record under the key inherits nothing from it.
     pub fn settle(&mut self, key: &[u8]) -> (Place, Option<&Record>) {
         let place = self.settle_place(key);
         (place, self.table.find(place, key))
     }
-    /// Like `settle`, but it may return a stub.
+    /// Like `settle`, but never reads the disk, so it may return a stub without the value.
     pub fn settle_unread(&mut self, key: &[u8]) -> (Place, Option<&Record>) {
         let place = self.settle_place(key);
         (place, self.table.peek(place, key))
@@ -357,18 +368,18 @@ impl State {
         }
         self.table.remove(place, key);
     }
-    /// Takes the record of `key` out; whether it could be seen.
+    /// Removes the record of `key`. Returns whether it existed and had not expired.
     pub fn remove(&mut self, key: &[u8]) -> bool {
         let (place, found) = self.settle_unread(key);
         found.is_some() && self.table.remove(place, key)
     }
-    /// Makes `key` a string, whatever it was.
+    /// Stores a string under `key`, replacing a value of any type.
     pub fn put_string(&mut self, place: Place, key: &[u8], value: &[u8], deadline: Stamp) {
         if !self.table.replace(place, key, value, deadline) {
             self.table.insert(place, Record::string(place.mark, key, value, deadline));
         }
     }
-    /// Gives `key` the value and deadline of `record`, whatever it had.
+    /// Stores the value and deadline of `record` under `key`, replacing any earlier record.
     pub fn put_record(&mut self, key: &[u8], record: Record) {
         self.measure(match record.view() {
             View::Hash(fields) | View::Object(_, fields) => {
@@ -381,7 +392,7 @@ impl State {
         self.table.remove(place, key);
         self.table.insert(place, record.renamed(place.mark, key));
     }
-    /// Changes the deadline of a record that is there.
+    /// Changes the deadline of an existing record.
     pub fn put_deadline(&mut self, place: Place, key: &[u8], deadline: Stamp) {
         let chunks = self.table.update_deadline(place, key, |record| {
             record.set_deadline(deadline);
@@ -398,7 +409,7 @@ fn record(events: &mut Events, class: Class, event: &'static str, key: &[u8]) {
     }
 }
 
-/// What a string record holds.
+/// The value of a string record, or `WrongType`.
 pub(crate) fn as_string(record: &Record) -> Result<&[u8], CommandError> {
     match record.view() {
         View::String(value) => Ok(value),
@@ -406,7 +417,7 @@ pub(crate) fn as_string(record: &Record) -> Result<&[u8], CommandError> {
     }
 }
 
-/// What a hash record holds.
+/// The fields of a hash record, or `WrongType`.
 pub(crate) fn as_fields(record: &Record) -> Result<&Fields, CommandError> {
     match record.view() {
         View::Hash(fields) => Ok(fields),

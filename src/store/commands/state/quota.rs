@@ -1,6 +1,8 @@
-//! A user's memory quota: a limit on the logical size of the keys that begin like the patterns which the user may write to.
+//! A user's memory quota: a limit on the logical size of the keys whose prefixes match the user's write
+//! patterns.
 //!
-//! Keys have no owner, so it does not matter who wrote or deleted them. The front end enforces the other quotas.
+//! The logical size is the accounted size, which is equal on all replicas. Keys have no owner, so it does not
+//! matter who wrote or deleted them. The front end enforces the other quotas.
 
 use super::State;
 use super::memory::{Limit, overdrawn, running_chunks};
@@ -13,21 +15,23 @@ use quorate_resp::blob::{CHUNK_BYTES, is_reference, mark_values};
 use quorate_resp::command::Group;
 use std::cell::Cell;
 
-/// Stands for a group without a memory limit while a quota applies, because commands check nothing if `EntryContext::memory_max` is 0.
+/// The memory limit that a group without one gets while a quota applies, because commands check nothing if
+/// `EntryContext::memory_max` is 0.
 pub(crate) const UNLIMITED: u64 = u64::MAX;
 
 pub(crate) struct MemoryQuota {
     /// This group's share of the quota.
     bytes: u64,
     pub prefixes: Vec<Vec<u8>>,
-    /// Whether the quota has refused something of the running command.
+    /// Whether the quota has refused an allocation of the running command.
     is_exceeded: Cell<bool>,
-    /// Whether a script may pass the quota by its overdraft.
+    /// Whether a script may exceed the quota by a bounded margin, its overdraft.
     pub has_overdraft: bool,
 }
 
 impl MemoryQuota {
-    /// As with the quota of a class, partitions get equal shares.
+    /// Returns the user's quota in this group, if the user has one. As with the quota of a class, partitions
+    /// get equal shares.
     pub fn of(user: &User, share: Option<&Share>) -> Option<MemoryQuota> {
         (user.quota.memory != 0).then(|| MemoryQuota {
             bytes: share.map_or(user.quota.memory, |share| share.part_of(user.quota.memory)),
@@ -45,7 +49,8 @@ impl MemoryQuota {
         }
     }
 
-    /// The quota, if it `refuses` the command. The large values of a staged command count as used.
+    /// Returns the quota as a `Limit` if `refuses` is true for it. The large values of a command that was
+    /// uploaded in chunks count as used.
     #[inline(never)]
     pub fn find_limit(&self, state: &State, refuses: impl Fn(Limit) -> bool) -> Option<Limit> {
         let (stored, reserved) = state.table.usage().selected();
@@ -54,8 +59,9 @@ impl MemoryQuota {
         refuses(limit).then_some(limit).inspect(|_| self.is_exceeded.set(true))
     }
 
-    /// Makes an error that the quota has caused name it. `reply` is the batch's replies, and where the last one starts. `stop` is
-    /// the cause that has stopped a tentative step.
+    /// If the quota has caused the command's out-of-memory error, rewrites the error to name the quota.
+    /// `reply` is the batch's replies, and the offset of the last one. `stop` is the error that has stopped a
+    /// step of a cross-partition transaction.
     pub fn end(&self, user: &User, reply: Option<(&mut Replies, usize)>, stop: &mut Option<CommandError>) {
         let (true, Some((replies, start))) = (self.is_exceeded.take(), reply) else { return };
         let named = format!(

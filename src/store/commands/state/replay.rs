@@ -1,5 +1,4 @@
-//! [`Replay`]: lets a script move between partitions. Each partition runs it from the start, gives it the recorded replies of its earlier
-//! calls, and goes on until it calls a key of another partition.
+//! [`Replay`]: lets a script move between partitions. Each partition runs the script from the start, gives it the recorded replies of its earlier calls (its *history*), and goes on until the script calls a command on a key of another partition. That *suspends* the script.
 //!
 //! ```text
 //! history      the time and the script's text, and then the reply to each call, all in RESP
@@ -19,9 +18,9 @@ pub(crate) struct Replay {
     /// `None` in the first partition, which finds the script as usual.
     pub text: Option<Vec<u8>>,
     pub declared: SortedSet<Vec<u8>>,
-    /// The replies to earlier calls, and how many bytes of them the script has got.
+    /// The replies to earlier calls, and how many bytes of them the script has been given.
     replies: (Vec<u8>, usize),
-    /// What this partition adds to the history. `None` if that is too long.
+    /// The bytes that this partition adds to the history. `None` if they are too long.
     added: Option<Vec<u8>>,
     /// The call that needs another partition.
     pub call: Option<Vec<u8>>,
@@ -65,7 +64,8 @@ impl Replay {
         }
     }
 
-    /// The reply to the step, unless the script has ended. The inner `None` says that it has too much to carry.
+    /// The reply that reports the script's suspension, or `None` if the script has ended. `Some(None)` means
+    /// that the data is too long to carry to another partition.
     pub fn suspension(self) -> Option<Option<Vec<u8>>> {
         let (call, mut reply) = (self.call?, SUSPENDED.to_vec());
         Some(self.added.filter(|_| call.len() <= CARRIED_BYTES_MAX).map(|added| {

@@ -10,12 +10,13 @@ pub(crate) fn cache_key() -> Vec<u8> {
     [&PREFIX[..], b"lua"].concat()
 }
 
-/// Savepoints do not undo what `EVAL` loads. So an entry that may be undone as a whole keeps the record's first version here.
+/// The record of loaded scripts as it was before the running entry first changed it. Savepoints do not undo
+/// what `EVAL` loads, so an entry that may be undone as a whole needs this copy.
 #[derive(Default)]
 pub(crate) struct Original(Option<Option<Record>>);
 
 impl Original {
-    /// Call it after the table has returned to the entry's savepoint.
+    /// Puts the original record back. Call it after the table has returned to the entry's savepoint.
     pub fn restore(self, table: &mut Table) {
         if let Some(record) = self.0 {
             let place = table.place(&cache_key());

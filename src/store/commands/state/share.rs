@@ -5,7 +5,9 @@ use quorate_core::base::GroupId;
 use quorate_resp::coordination::search::has_hash_tag;
 use std::ops::RangeInclusive;
 
-/// The keys that a group owns unless they are fenced. The front end routes by `KEYS`, so only a script can name others.
+/// The keys that a group owns: those with its class's prefix and in its hash slots, unless they are fenced
+/// (belong to another class). The front end routes a script by its `KEYS`, so only a script can name other
+/// keys.
 #[derive(Clone, Debug)]
 pub(crate) struct Share {
     prefix: String,

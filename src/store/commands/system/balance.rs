@@ -1,4 +1,6 @@
-//! The group's [balance](quorate_resp::coordination::balance). It survives `FLUSHALL`, and the new groups of a resize begin with 0.
+//! Stores the group's [balance](quorate_resp::coordination::balance), a sum by which a read of all partitions
+//! detects that it has seen only part of a transaction. The balance survives `FLUSHALL`, and the new groups
+//! of a resize begin with 0.
 //!
 //! ```text
 //! audit::PREFIX · x · b   a string: the balance u64

@@ -1,8 +1,11 @@
-//! Executes the writes that a node has queued during a partition, each at most once, and computes the versions of keys.
+//! Executes the writes that a node has queued during a network split, each at most once, and computes the
+//! versions of keys.
 //!
-//! A node sends its oldest queued writes in order, and repeats them until it has stored their results. So a group needs only the node's
-//! highest sequence and the results of its last batch. Unlike the records of `ONCE` these never expire, because a partition has no limit.
-//! They share the prefix of the audit trail, whose records are hidden and survive `FLUSHALL`.
+//! A node sends its oldest queued writes in order, and repeats them until it has stored their results. So a
+//! group needs only the node's highest sequence number and the results of its last batch. Unlike the records
+//! of `ONCE` these never expire, because a split can last any length of time. They share the key prefix of
+//! the audit trail, whose records are hidden and survive `FLUSHALL`. A position is a node's number in the
+//! cluster.
 //!
 //! ```text
 //! audit::PREFIX · q · position u8   a hash: "last" -> queue u64 · sequence u64; sequence u64 -> result
@@ -32,7 +35,7 @@ use quorate_resp::deferred::{
 use quorate_resp::reply::{Version, Writer};
 
 const LAST: &[u8] = b"last";
-/// A longer reply is not kept.
+/// The longest reply that is stored as a result.
 const REPLY_BYTES_MAX: usize = 2 << 10;
 /// The largest value that is hashed for its version, in logical bytes.
 const VERSIONED_BYTES_MAX: u64 = 4 << 20;
@@ -44,7 +47,7 @@ const FORGOTTEN: &str =
 const ERASED_REPLY: &str = "EXECUTED the write has run, but a compaction has erased its reply";
 const ERASED_ERROR: &str = "ERR the write has failed, and a compaction has erased its error";
 
-/// What a compaction puts in the place of a result, if that may quote a key or a value.
+/// Returns the result with which a compaction replaces `outcome`, if `outcome` may quote a key or a value.
 pub fn without_data(outcome: &deferred::Outcome) -> Option<deferred::Outcome> {
     let text = match outcome.status {
         Status::Applied if named::records::may_hold_data(outcome.reply(Version::Resp3)) => ERASED_REPLY,
@@ -78,7 +81,7 @@ pub(crate) fn erase_results(state: &mut State) {
     }
 }
 
-/// The error of a write whose keys are gone.
+/// The error of a write whose class no longer has the groups for which the write was queued.
 pub const DROPPED: &str =
     "ERR the class of this write was dropped or restored since, or resized below feature level 6";
 const CLAIMED: &str = "CLAIMED ";
@@ -89,7 +92,8 @@ pub fn claimed_at(outcome: &deferred::Outcome) -> Option<Stamp> {
     quorate_resp::named::decimal(text.trim_ascii_end()).map(Stamp)
 }
 
-/// How many of a batch's [`BATCH_WRITES_MAX`] places a write takes. One that can meet an entry's work limit goes alone.
+/// Returns how many of a batch's [`BATCH_WRITES_MAX`] places a write takes. A write that can reach a log
+/// entry's work limit takes the whole batch.
 pub fn places(command: &[u8], is_conditional: bool) -> usize {
     match deferred::command_of(command) {
         Some(command) if work::is_counted(command.op) || matches!(command.op, Op::Lrem | Op::Linsert) => {
@@ -114,7 +118,8 @@ pub(crate) fn run(
     let mut args = command.args();
     let (header, commands) = (args.next().and_then(DeferredHeader::decode), args.next().unwrap_or_default());
     let scope = batch::Reader::new(commands).nth(1).filter(|scope| scope.op == Op::Scope);
-    // Older replicas cannot read a command of a later level. Released entries were not checked, and keep their results.
+    // Older replicas cannot read a command of a later feature level. Earlier releases did not check this, so
+    // the commands that they accepted must keep their results.
     let is_known = |inner: &Command<'_>| inner.op.level() <= state.level.max(level::METERING);
     let header = header.filter(|header| header.origin.is_none() || level::ATOMICITY <= state.level);
     let write = header.zip(deferred::command_of(commands).filter(is_known));
@@ -129,7 +134,7 @@ pub(crate) fn run(
     }
 }
 
-/// The encoded result of the first attempt.
+/// Executes the write unless it has run before. Returns the encoded result of the first attempt.
 fn run_once(
     state: &mut State,
     header: &DeferredHeader,
@@ -173,12 +178,13 @@ fn position_key(position: u8) -> Vec<u8> {
     [&crate::table::audit::PREFIX[..], &[b'q', position]].concat()
 }
 
-/// One byte of the id, so that no node can create records without limit.
+/// The key of the record for a removed node's queue. It has only one byte of the queue's id, so that no node
+/// can create records without limit.
 fn former_key(queue: u64) -> Vec<u8> {
     [&crate::table::audit::PREFIX[..], &[b'Q', queue as u8]].concat()
 }
 
-/// The queue of a record, and its highest sequence.
+/// Returns the queue id and the highest sequence number that the record at `key` stores.
 fn last_of(state: &State, key: &[u8]) -> Option<(u64, u64)> {
     let (queue, sequence) = field(state, key, LAST)?.split_first_chunk()?;
     Some((u64::from_be_bytes(*queue), u64::from_be_bytes(*sequence.first_chunk()?)))
@@ -217,7 +223,7 @@ fn attempt(
     }
     if let Some(scope) = scope {
         acl::scope::run(state, (&scope, Some(*command)), Some(&[]), Some(&mut made), execute);
-        // The scope has a reply of its own.
+        // Drop the reply of the `SCOPE` itself.
         made.bytes.drain(..made.ends[0] as usize);
     } else {
         execute(state, command, Some(&mut made));
@@ -277,7 +283,8 @@ pub(crate) fn keyversion(state: &State, mut args: Args<'_>, reply: &mut Reply<'_
     Ok(())
 }
 
-/// A hash of the key's type, value and expiry; 0 if it does not exist. A large value counts by its reference, which names one version.
+/// Returns a hash of the key's type, value and expiry, or 0 if the key does not exist. For a large value it
+/// hashes the list of chunks, which identifies one version of the value.
 fn version(state: &State, key: &[u8]) -> Result<u64, CommandError> {
     let Some(record) = state.look(key) else { return Ok(0) };
     if VERSIONED_BYTES_MAX < record.size() {

@@ -1,10 +1,13 @@
-//! Carries keys and large values between partitions, whose pages and chunks are numbered separately.
+//! Serializes keys and large values so that they can move to another partition. They cannot move as they are
+//! stored, because each partition numbers its own pages (of collections) and chunks (of large values).
 //!
 //! ```text
-//! key     a frame whose opcode is the record's kind: [key] [deadline u64] [meta], and for each entry [head] [name] [value]
-//! head    form u8 · tree u8 · order u64
+//! key     a frame whose opcode is the record's kind: [key] [deadline u64] [meta], and for each entry [header] [name] [value]
+//! header  form u8 · tree u8 · order u64
 //! splice  after the meta: [tree u64 · rank u64 · the entries to remove there u64]
 //! ```
+//! A collection consists of ordered trees of entries, and a rank is an index within a tree. A *splice* is a
+//! frame that edits an existing key instead of replacing it.
 
 use super::blob::{self, Builder, Value};
 use super::collection::editor::Editor;
@@ -28,14 +31,15 @@ use quorate_resp::read;
 use quorate_resp::reply::{Version, Writer};
 use std::borrow::Cow;
 
-/// The number of its tree, its key and its value.
+/// One entry of a record: the number of its tree, its key and its value.
 type Entry<'a> = (usize, Key<'a>, Cow<'a, [u8]>);
 
 fn write(out: &mut Vec<u8>, (opcode, flags): (u8, u8), args: &[Cow<'_, [u8]>]) {
     write_frame(out, opcode, flags, args.iter().map(|arg| &**arg));
 }
 
-/// The forms of a large value: its bytes, or the number u32 of the staged chunks that hold them.
+/// The `form` byte of a large value. With `LARGE`, the value's bytes follow. With `STAGED`, the number (u32)
+/// of previously uploaded chunks that hold them follows.
 const LARGE: u8 = 1;
 pub(crate) const STAGED: u8 = 2;
 /// The flag of a frame that changes the key instead of replacing it.
@@ -169,7 +173,8 @@ fn splice_numbers(mut bytes: &[u8]) -> [usize; 3] {
     [(); 3].map(|()| bytes.try_get_u64_le().unwrap_or(0) as u32 as usize)
 }
 
-/// The key that a frame continues, with the tree, the rank and the number of entries that it removes there.
+/// For a splice frame, the key that it edits, with the tree, the rank and the number of entries that it
+/// removes there.
 pub(crate) fn splice_of<'a>(frame: &Frame<'a>) -> Option<(&'a [u8], [usize; 3])> {
     let mut args = frame.args();
     args.next().filter(|_| frame.flags == SPLICE).zip(args.nth(2).map(splice_numbers))
@@ -197,7 +202,8 @@ pub(crate) fn inline_values(state: &State, mut reply: &[u8]) -> Option<Vec<u8>> 
     Some(out)
 }
 
-/// The upload that keeps the chunks of `chunk_values` until the commands have run.
+/// The key of the hidden upload record that keeps the chunks of `chunk_values` alive until the commands have
+/// run.
 fn upload_key() -> Vec<u8> {
     [&PREFIX[..], &[UPLOAD]].concat()
 }
@@ -224,7 +230,8 @@ pub(crate) fn release_values(state: &mut State) {
 fn rewrite(state: &mut State, commands: &[u8], is_outer: bool, parts: &mut Vec<Part>) -> Vec<u8> {
     let mut out = Vec::new();
     for frame in Frames::new(commands) {
-        // A local step has no values, and neither has `SCOPE`.
+        // A step that the front end has answered, such as `PING`, has no values. Treat it like `SCOPE`, which
+        // has none either.
         let (op, mut args) = (frame.command().map_or(Op::Scope, |command| command.op), Vec::new());
         for (arg, is_value) in mark_values(op, frame.args()) {
             args.push(if op == Op::Exec && is_outer && args.len() == 1 {

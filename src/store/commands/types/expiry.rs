@@ -1,7 +1,7 @@
-//! When keys expire: the options that set a deadline, and the commands about it.
+//! The expiry of keys: the options that set a deadline, and the commands that change or report it.
 //!
-//! A deadline is wall-clock time in milliseconds, taken from the stamp of the entry that sets it, so all replicas agree. At that
-//! stamp the key is gone.
+//! A deadline is wall-clock time in milliseconds. It is computed from the timestamp of the log entry that
+//! sets it, so all replicas agree. The key is gone once the log's timestamp reaches the deadline.
 
 use crate::commands::reply::Reply;
 use crate::commands::state::State;
@@ -12,12 +12,12 @@ use quorate_resp::Op;
 use quorate_resp::batch::Args;
 use quorate_resp::events::Class;
 
-/// How a number in an option gives a deadline.
+/// How the number in an expiry option is converted to a deadline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Unit {
-    /// Milliseconds in one.
+    /// The milliseconds per unit.
     millis: i64,
-    /// Counts from now, not from the epoch.
+    /// Whether the number counts from now instead of from the Unix epoch.
     relative: bool,
 }
 
@@ -38,16 +38,17 @@ impl Unit {
         earlier.is_none_or(|(unit, _)| unit == self && level::TRANSACTIONS <= level)
     }
 
-    /// The moment that `number` of this unit means, which may lie before the epoch. Feature level 1 refuses `i64::MAX`.
+    /// The time that `number` of this unit stands for, which may be before the Unix epoch. Feature level 1
+    /// refuses `i64::MAX`.
     fn moment(self, number: i64, now: Stamp, level: u64) -> Option<i64> {
         self.since_epoch(number, now).filter(|moment| *moment < i64::MAX || level::TRANSACTIONS <= level)
     }
-    /// In milliseconds. `None` if that overflows.
+    /// Converts `number` to milliseconds since the Unix epoch. `None` if that overflows.
     pub fn since_epoch(self, number: i64, now: Stamp) -> Option<i64> {
         number.checked_mul(self.millis)?.checked_add(if self.relative { now.0 as i64 } else { 0 })
     }
 
-    /// The deadline that an option of SET or GETEX gives: in the unit, above zero.
+    /// The deadline that an option of SET or GETEX gives. `text` must be a positive number in this unit.
     pub fn deadline(
         self,
         text: &[u8],
@@ -63,7 +64,7 @@ impl Unit {
     }
 }
 
-/// Under which circumstances EXPIRE and its kin have an effect.
+/// The NX, XX, GT and LT conditions of EXPIRE and related commands.
 #[derive(Default)]
 pub(crate) struct Conditions {
     without: bool,
@@ -88,7 +89,7 @@ impl Conditions {
         }
         Ok(conditions)
     }
-    /// Returns false if the option is no condition.
+    /// Adds a condition. Returns false if the option is not one.
     pub fn add(&mut self, option: &[u8]) -> bool {
         match () {
             _ if option.eq_ignore_ascii_case(b"NX") => self.without = true,
@@ -102,7 +103,8 @@ impl Conditions {
     pub fn count(&self) -> usize {
         [self.without, self.with, self.later, self.earlier].into_iter().map(usize::from).sum()
     }
-    /// No deadline counts as the latest of all.
+    /// Whether the conditions allow replacing the `current` deadline with `moment`. A key without a deadline
+    /// counts as expiring last.
     pub fn allow(&self, current: Stamp, moment: i64) -> bool {
         let current = (current != Stamp::ZERO).then_some(current.0 as i64);
         !(self.without && current.is_some()

@@ -43,7 +43,7 @@ impl Float {
         f64::from_bits(double.to_bits() as u64)
     }
 
-    /// The text of the sum.
+    /// Returns the sum as text.
     pub fn sum(self, other: Float) -> Result<String, CommandError> {
         let sum = (self.0 + other.0).value;
         if sum.is_finite() { Ok(format(sum)) } else { Err(CommandError::FloatOverflow) }
@@ -75,7 +75,8 @@ fn parse_finite(text: &str) -> Option<X87DoubleExtended> {
     (value.is_finite() && !value.is_zero()).then_some(value)
 }
 
-/// A decimal number with at most `SIGNIFICANT_MAX` digits. One more digit stands for all others, so that a value above a tie stays above it.
+/// Shortens a decimal number to at most `SIGNIFICANT_MAX` digits. One sticky digit stands for all dropped
+/// ones, so that a value above a rounding tie stays above it.
 fn shortened(whole: &str, fraction: &str, exponent: i32) -> String {
     let all = [whole, fraction].concat();
     let digits = all.trim_start_matches('0');

@@ -1,4 +1,5 @@
-//! Commands on lists. A list is a collection with one tree, whose entries have no keys and are found by rank.
+//! Commands on lists. A list is a collection (see `collection`) with one tree, whose entries have no keys and
+//! are found by their index, or rank.
 
 use super::blob::Value;
 use super::collection::args::{self, MultiPop, is, is_second, or_unlimited};
@@ -19,7 +20,7 @@ use quorate_resp::events::Class;
 const ELEMENTS: usize = 0;
 const ENDS: [&str; 2] = ["LEFT", "RIGHT"];
 
-/// Runs a command of this group. A blocking command does not wait here.
+/// Runs a list command. A blocking command does not wait here.
 pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     match op {
         Op::Lpush | Op::Rpush | Op::Lpushx | Op::Rpushx => push(state, op, args, reply),
@@ -67,7 +68,8 @@ fn pop_event(is_right: bool) -> &'static str {
     if is_right { "rpop" } else { "lpop" }
 }
 
-/// Removes up to `count` elements from one end, and writes them. `is_array` puts an array's head before them.
+/// Removes up to `count` elements from one end, and writes them to the reply. `is_array` puts an array header
+/// before them.
 fn take(
     mut list: Editor<'_>,
     is_right: bool,
@@ -196,7 +198,7 @@ fn lindex(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
 struct Search<'a> {
     element: &'a [u8],
     is_from_right: bool,
-    /// The matches to leave out, and the most to return after them.
+    /// The number of matches to skip. `count` is the most to return after them.
     skipped: usize,
     count: usize,
     /// The most elements to compare.
@@ -213,7 +215,7 @@ impl<'a> Search<'a> {
         if self.is_from_right { len - 1 - step } else { step }
     }
 
-    /// The steps that have found a match, and the length of the list.
+    /// Returns the steps at which the search found a match, and the length of the list.
     fn run(
         &self,
         state: &mut State,

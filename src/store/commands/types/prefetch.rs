@@ -1,6 +1,10 @@
-//! [`Plan`]: foresees the cold values that a batch will read, so that they are fetched before it runs.
+//! [`Plan`]: predicts which cold values (those that are only on disk) a batch will read, so that they are fetched before it runs.
 //!
-//! It changes no result. What it misses is read while the command waits, and what it fetches in vain is dropped.
+//! Prefetching changes no result. A value that it misses is read while the command waits, and one that it
+//! fetches needlessly is dropped.
+//!
+//! Large collections are stored as trees of pages, and large values as chunks. A rank is an element's index
+//! within a tree.
 
 use super::collection::args;
 use super::{carry, hashes, sorted_sets, streams, strings};
@@ -17,25 +21,26 @@ use quorate_resp::command::Group;
 use quorate_resp::coordination::unnamed;
 use std::ops::Range;
 
-/// A removal may merge a leaf of this size with a neighbour.
+/// A removal may merge a leaf below this size with a neighbour.
 const SMALL_PAGE_BYTES: u64 = 3 << 10;
-/// The pages and chunks that are looked at for one batch.
+/// The most pages and chunks that are examined for one batch.
 const VISITS_MAX: usize = 16 << 10;
-/// A batch prefetches no further pages once it has this much, because a scan needs memory beside them.
+/// A batch prefetches no further pages once it has fetched this many bytes, because a scan needs further
+/// memory.
 const PAGES_BYTES_MAX: usize = 16 << 20;
 
 pub(crate) struct Plan<'t> {
     table: &'t Table,
     reads: &'t mut Reads,
-    /// Where the batch finds long values in the cache.
+    /// The table positions of the long values that the batch will find in the cache.
     pub hits: Vec<Place>,
-    /// No command reads more than the records of its keys.
+    /// Whether no command of the batch reads more than the records of its keys.
     pub is_simple: bool,
     visits: usize,
     is_write: bool,
 }
 
-/// Whether it uses no more of its keys than their types, sizes and deadlines.
+/// Whether the command uses only the types, sizes and deadlines of its keys.
 fn ignores_values(command: &Command<'_>) -> bool {
     use Op::*;
     match command.op {
@@ -54,7 +59,7 @@ fn reads_only_its_keys(op: Op) -> bool {
     is_data && !op.is_internal() && op != Op::Restore || op == Op::Scope
 }
 
-/// Whether it has pages or chunks.
+/// Whether the record refers to pages or chunks.
 fn has_parts(record: &Record) -> bool {
     match record.cached_view() {
         Some(View::Collection(collection)) => {
@@ -133,7 +138,7 @@ impl<'t> Plan<'t> {
         }
     }
 
-    /// Returns whether the value can be read without waiting.
+    /// Adds one record. Returns whether its value can be read without waiting.
     fn add(&mut self, place: Place, record: &Record) -> bool {
         self.visits += 1;
         if record.is_cold() {
@@ -155,7 +160,8 @@ impl<'t> Plan<'t> {
         }
     }
 
-    /// A reply has only the reference, and the front end then fetches the chunks.
+    /// Adds the chunks that a command reads from a large string. Most commands read none: their reply has
+    /// only the reference, and the front end then fetches the chunks.
     fn add_large_string(&mut self, command: &Command<'_>, large: Reference<'_>) {
         match command.op {
             Op::Append => self.add_chunks(large.parts().last().into_iter()),
@@ -203,7 +209,8 @@ impl<'t> Plan<'t> {
         }
     }
 
-    /// `index` says which of the command's keys it is.
+    /// Adds the pages that a command reads from a collection. `index` is the collection's position among the
+    /// command's keys.
     fn add_pages(&mut self, command: &Command<'_>, index: usize, kind: CollectionType, reader: Reader<'t>) {
         use Op::*;
         let (op, rest, first) = (command.op, command.without_first_argument().args(), reader.tree(0));

@@ -1,10 +1,12 @@
 //! KEYS, and SCAN, HSCAN, SSCAN and ZSCAN with cursors that survive changes.
 //!
-//! Redis's promise: what is there from the first call to the last is returned at least once. A key never leaves its bucket, so a
-//! bucket's number keeps it for SCAN. In a collection the cursor is the hash of the next member.
+//! Redis promises that an element which exists from the first call to the last is returned at least once. A
+//! key never leaves its hash bucket, so SCAN keeps that promise by using the bucket's number as its cursor.
+//! In a collection (a value stored as a tree of pages), the cursor is the hash of the next member.
 //!
-//! For HSCAN of a large hash that is not yet a collection, the cursor falls from the number of fields to 0: a removal moves a
-//! field downwards only, so what has not been returned stays below the cursor (`fields` says how removal moves).
+//! For HSCAN of a large hash that is not yet a collection, the cursor counts down from the number of fields
+//! to 0. A removal only moves a field to a lower index (see `fields`), so the fields that have not been
+//! returned stay below the cursor.
 
 use super::collection::pass::{self, Marks, Span, Subject};
 use super::hashes::deadlines::Expiring;
@@ -30,7 +32,8 @@ use quorate_resp::reply::double_text;
 const PAGED: u64 = 1 << Key::HASH_BITS;
 /// From feature level 4 on, SCAN reads a longer bucket in 256 parts, because its keys could exceed the limit of a reply.
 const BUCKET_LEN_MAX: usize = 512;
-/// The number of the part follows that of the bucket in a cursor. The bits from 32 on belong to the front end.
+/// A cursor holds the bucket's number in its low bits, and the part's number from this bit on. The bits from
+/// 32 on belong to the front end.
 const PART_SHIFT: u32 = 24;
 
 struct Options<'a> {
@@ -72,7 +75,8 @@ impl<'a> Options<'a> {
     fn matches(&self, name: &[u8]) -> bool {
         self.pattern.as_ref().is_none_or(|pattern| pattern.matches(name))
     }
-    /// What was looked at for a reply; an error if comparing took too long.
+    /// Charges the reply for the examined records and the pattern matching. Fails if the pattern has run out
+    /// of steps.
     fn charge(&self, looked_at: usize, reply: &mut Reply<'_>) -> Outcome {
         reply.looked_at(looked_at);
         reply.spent += self.pattern.as_ref().map_or(0, Pattern::steps);
@@ -127,7 +131,7 @@ pub(crate) fn scan(state: &State, database: u8, mut args: Args<'_>, reply: &mut 
     }
     let found: Vec<_> =
         records.iter().filter(|r| is_listed(state, database, r) && options.wants(r)).collect();
-    // Most of a small store's buckets are empty, and take less time.
+    // Most of a small store's buckets are empty, and an empty bucket costs less than a record.
     options.charge(records.len() + end.saturating_sub(start) / 32, reply)?;
     header(reply, if end < count { usize::from(part) << PART_SHIFT | end } else { 0 }, found.len());
     found.iter().for_each(|record| reply.bulk(database::name(record.key())));
@@ -196,7 +200,8 @@ pub(crate) fn members(state: &mut State, kind: Type, mut args: Args<'_>, reply: 
     entries(state, (key, kind), cursor, &Options { values: kind != Type::Set, ..options }, reply)
 }
 
-/// One step through a tree of hashed keys. As in Redis, one step covers a small collection.
+/// Runs one call of HSCAN, SSCAN or ZSCAN on a collection, whose tree is ordered by hash. As in Redis, one
+/// call covers all of a small collection.
 fn entries(
     state: &mut State,
     (key, kind): (&[u8], Type),

@@ -17,7 +17,7 @@ use quorate_resp::blob::{MAGIC_BYTES, is_reference};
 use quorate_resp::events::Class;
 use std::ops::Range;
 
-/// The next argument. Arity is checked before, so that only damage makes it fail.
+/// Returns the next argument. The arity has been checked before, so this fails only for a damaged command.
 #[inline(always)]
 pub(crate) fn next<'a>(args: &mut Args<'a>) -> Result<&'a [u8], CommandError> {
     // `ok_or` would build and drop the error every time.
@@ -95,7 +95,7 @@ pub(crate) fn set_reads(options: Args<'_>) -> bool {
 pub(crate) fn set(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, value) = (next(&mut args)?, next(&mut args)?);
     if args.clone().next().is_none() {
-        // What most clients send: no look at what was there.
+        // The common case has no options, and need not read the old value.
         let place = state.table.place(key);
         state.put_string(place, key, value, Stamp::ZERO);
         state.notify(Class::String, "set", key);
@@ -109,7 +109,7 @@ pub(crate) fn set(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) 
     };
     let place = state.settle_place(key);
     let found = state.table.peek(place, key);
-    // NX and XX ask for any type; GET and IFEQ for a string.
+    // NX and XX accept a key of any type. GET and IFEQ need a string.
     let current = match found {
         Some(record) if options.reads() => Some(as_string(state.table.load(record))?),
         _ => found.map(|_| &[][..]),
@@ -226,7 +226,7 @@ pub(crate) fn append(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_
     Ok(())
 }
 
-/// GETRANGE key start end: both ends are in it, and count from the end when negative.
+/// GETRANGE key start end. Both ends are inclusive, and a negative one counts from the end of the string.
 pub(crate) fn getrange(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     /// A range of a large value up to this length is copied into the reply, which saves the front end a fetch.
     const COPIED_BYTES_MAX: usize = 4 << 10;
@@ -254,7 +254,7 @@ fn range(len: usize, start: i64, end: i64) -> Range<usize> {
     if len == 0 || end < start { 0..0 } else { start as usize..end as usize + 1 }
 }
 
-/// SETRANGE key offset value: what lies between the old end and the offset becomes zero bytes.
+/// SETRANGE key offset value. A gap between the old end and the offset is filled with zero bytes.
 pub(crate) fn setrange(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (key, offset, patch) = (next(&mut args)?, integer(next(&mut args)?)?, next(&mut args)?);
     let offset = usize::try_from(offset).map_err(|_| CommandError::Offset)?;
@@ -324,7 +324,8 @@ fn overwrite(
     Ok(len.max(end))
 }
 
-/// Whether a string would begin like a reference after `patch` is written at `start`. It is then stored in a chunk.
+/// Whether a string would begin with the magic bytes of a chunk reference after `patch` is written at
+/// `start`. Such a string must be stored in a chunk.
 fn becomes_reference(old: &[u8], start: usize, patch: &[u8]) -> bool {
     let mut prefix = [0; MAGIC_BYTES];
     if prefix.len() <= start {
@@ -335,7 +336,7 @@ fn becomes_reference(old: &[u8], start: usize, patch: &[u8]) -> bool {
     is_reference(&prefix)
 }
 
-/// MGET key...: null for what is no string.
+/// MGET key... A key that does not hold a string gives null.
 pub(crate) fn mget(state: &State, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     reply.array(args.clone().count());
     for key in args {

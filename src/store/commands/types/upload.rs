@@ -1,7 +1,9 @@
-//! Commands that do not fit a log entry. `STAGE` stores their bytes in chunks, and `STAGED` runs them in one step (`resp::blob`).
+//! Commands that do not fit a log entry. `STAGE` stores their bytes in chunks, and `STAGED` runs them in one
+//! step (`resp::blob`).
 //!
-//! Each large value has chunks of its own, which the command then stores by reference. The rest of the command is joined from its chunks.
-//! An upload is a hidden record that expires [`LEASE_MS`] after its last chunk, so a front end that fails leaves nothing behind.
+//! Each large value has chunks of its own, and the command stores a *reference*, which is the list of those
+//! chunks. The rest of the command is joined from its chunks. An upload is a hidden record that expires
+//! [`LEASE_MS`] after its last chunk, so a front end that fails leaves nothing behind.
 
 use super::blob::{self, CHUNK_BYTES};
 use super::strings::next;
@@ -20,12 +22,13 @@ use quorate_resp::named::Name;
 
 /// Changing these numbers needs a new feature level.
 pub(crate) const LEASE_MS: u64 = 10_000;
-/// The bytes of all unfinished uploads of a group.
+/// The size limit of all unfinished uploads of a group together.
 const STAGED_BYTES_MAX: u64 = 1 << 30;
-/// The chunks of one upload. A value of just over a chunk takes two.
+/// The most chunks in one upload. A value that is just longer than a chunk takes two.
 const CHUNKS_MAX: usize = 2 * (LARGE_VALUE_BYTES_MAX + STAGED_COMMAND_BYTES_MAX) / CHUNK_BYTES + 1;
 
-/// The origin is part of the key, so that no node can add to the upload of another.
+/// The key of an upload's record. It includes the submitting node, so that no node can add to the upload of
+/// another.
 fn key_of(state: &State, id: &[u8]) -> Result<Vec<u8>, CommandError> {
     key_at(state.entry.origin.node.0, id)
 }
@@ -35,7 +38,8 @@ fn key_at(node: u8, id: &[u8]) -> Result<Vec<u8>, CommandError> {
     Ok([&PREFIX[..], &[UPLOAD, node], id].concat())
 }
 
-/// STAGE upload index bytes. A repeated chunk has no effect, and after a gap the front end can go back. Any other error ends the upload.
+/// STAGE upload index bytes. A repeated chunk has no effect. A chunk after a gap is refused, and the front
+/// end can resend from the gap. Any other error ends the upload.
 pub(crate) fn stage(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let key = key_of(state, next(&mut args)?)?;
     let index = next(&mut args)?.try_into().map(u32::from_le_bytes).map_err(|_| CommandError::Syntax)?;
@@ -59,7 +63,8 @@ fn add_chunk(state: &mut State, key: &[u8], index: usize, bytes: &[u8]) -> Outco
         Some(count) if index < count => return Ok(()),
         _ => return Err(CommandError::UploadLost),
     }
-    // The command may be one that runs in a full store, and only `STAGED` will tell.
+    // Some uploads are allowed even in a full store, because their command may be one that runs there. That
+    // is known only at `STAGED`.
     let allowance =
         STAGED_COMMAND_BYTES_MAX as u64 + state.table.timers().reserved().unused.min(state.entry.memory_max);
     let is_allowed = level::METERING <= state.level && state.table.blobs().staged_bytes() < allowance;
@@ -79,7 +84,8 @@ fn add_chunk(state: &mut State, key: &[u8], index: usize, bytes: &[u8]) -> Outco
     Ok(())
 }
 
-/// Stages a chunk of a transaction's message. A full store takes it too, because the transaction may have begun elsewhere.
+/// Stages a chunk of a message of a transaction across partitions. A full store accepts it too, because the
+/// transaction may have begun in another group.
 pub(crate) fn add_to_message(state: &mut State, id: &[u8], index: u32, bytes: &[u8]) -> Outcome {
     let (key, memory_max) = (key_of(state, id)?, std::mem::take(&mut state.entry.memory_max));
     let outcome = add_chunk(state, &key, index as usize, bytes);
@@ -87,7 +93,7 @@ pub(crate) fn add_to_message(state: &mut State, id: &[u8], index: u32, bytes: &[
     outcome
 }
 
-/// Ends the upload of such a message, and returns its bytes.
+/// Ends an upload made by `add_to_message`, and returns its bytes.
 pub(crate) fn take_message(state: &mut State, id: &[u8]) -> Option<Vec<u8>> {
     let key = key_of(state, id).ok()?;
     let upload =
@@ -125,7 +131,8 @@ pub(crate) fn run(state: &mut State, staged: &Command<'_>, replies: Option<&mut 
         (Err(error), Some(replies)) => refuse(replies, &error),
         (Err(_), None) => {}
     }
-    // Only now: until the command has run, its values must count against the memory limit.
+    // Remove the upload only now, because its values must count against the memory limit until the command
+    // has run.
     if let Some(key) = state.entry.upload.take() {
         state.remove(&key);
     }
@@ -140,7 +147,8 @@ pub(crate) fn preview(state: &State, mut args: Args<'_>) -> Option<Vec<u8>> {
     Some(blob::pieces(&state.table, Reference::parse(&parts)?.whole())?.concat())
 }
 
-/// The encoded command with real references in it, and the fingerprint of its large values.
+/// Assembles the encoded command from its upload, with chunk indices replaced by chunk ids. Also returns the
+/// fingerprint of its large values.
 fn take(state: &State, mut args: Args<'_>) -> Result<(Vec<u8>, u64), CommandError> {
     let key = key_of(state, next(&mut args)?)?;
     let upload = state.look_string(&key)?.and_then(Reference::parse).ok_or(CommandError::UploadLost)?;
@@ -148,7 +156,8 @@ fn take(state: &State, mut args: Args<'_>) -> Result<(Vec<u8>, u64), CommandErro
     let fingerprint =
         next(&mut args)?.try_into().map(u64::from_le_bytes).map_err(|_| CommandError::Syntax)?;
     let whole = Reference::parse(&parts).unwrap_or_default().whole();
-    // A front end uses each chunk once. By repeating them, a short entry could stand for a command of any size.
+    // Each chunk may be used only once, as a front end does. By repeating chunks, a short entry could stand
+    // for a command of any size.
     let unused = if level::METERING <= state.level { upload.len() } else { usize::MAX };
     let mut unused = unused.checked_sub(whole.len).ok_or(CommandError::Syntax)?;
     let mut body = blob::pieces(&state.table, whole).ok_or(CommandError::UploadLost)?.concat();
@@ -168,7 +177,7 @@ fn take(state: &State, mut args: Args<'_>) -> Result<(Vec<u8>, u64), CommandErro
     Ok((body, fingerprint))
 }
 
-/// Collects the values that are references, also in a named command and in the steps of a transaction.
+/// Collects the values that are references, also inside a `ONCE` and in the commands of a transaction.
 fn find_references<'a>(command: &Command<'a>, is_outer: bool, found: &mut Vec<&'a [u8]>) {
     match command.op {
         Op::Once if is_outer => {

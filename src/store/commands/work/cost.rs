@@ -5,15 +5,17 @@ use quorate_resp::Op;
 /// Changing the class of a command needs a new feature level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Cost {
-    /// It takes time in proportion to its arguments, or to data that it deletes. Repeating it multiplies nothing.
+    /// A command that takes time in proportion to its arguments, or to the data that it deletes. So repeating
+    /// it cannot amplify the work.
     Proportional,
-    /// It only runs other commands, or its module has a budget of its own.
+    /// A command that only runs other commands, or whose module has its own budget.
     Delegated,
-    /// A read that can do more than its reply shows. Only some replicas run it, so it counts against the limit of the batch's replies.
+    /// A read whose work can exceed the size of its reply. Only some replicas run it, so it counts against
+    /// the limit of the batch's replies.
     Read,
     /// A write that reports its work through `State::measure`.
     Measured,
-    /// The same, but it is also charged an estimate before it runs.
+    /// Like `Measured`, but the write is also charged an estimate before it runs.
     Estimated,
     /// A write that adds to `EntryContext::work` itself, and calls `admit_metered`.
     Metered,
@@ -67,7 +69,7 @@ const fn classify(op: Op) -> Cost {
         | ModelPush | ModelClose => Cost::Measured,
         // These read all definitions, and the documents of one index.
         FtCreate | FtDropindex | FtAlter | FtAliasadd | FtAliasupdate | FtAliasdel => Cost::Measured,
-        // It publishes all users again.
+        // This publishes all users again.
         SetAcl => Cost::Measured,
         Move | Restore => Cost::Measured,
         // Any change of a collection can move long keys or references to another page.

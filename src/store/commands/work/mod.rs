@@ -48,19 +48,23 @@ pub(crate) const SLOW_FLOAT_WORK: u64 = 256 << 10;
 
 /// Once an entry has done this much work, its further measured commands are refused.
 pub(crate) const MEASURED_MAX: u64 = 4 * WORK_MAX;
-/// No command counts as more, so that one large command cannot get the small ones of other clients refused.
+/// The maximum work charged for one command, so that one large command cannot get the small commands of other
+/// clients refused.
 const COMMAND_WORK_MAX: u64 = 2 * WORK_MAX;
-/// Visiting the next element of a collection, finding an element, and inserting or removing one.
+/// The work of visiting the next element of a collection. `EDIT` is the work of inserting or removing an
+/// element.
 pub(crate) const VISIT: u64 = 4;
 pub(crate) const EDIT: u64 = 128;
 
-/// Whether a command is refused at `WORK_MAX`. At feature level 1 none does any work.
+/// Whether a command is refused once the entry's work reaches `WORK_MAX`. At feature level 1 no command is
+/// charged any work.
 #[inline]
 pub(crate) fn is_counted(op: Op) -> bool {
     matches!(Cost::of(op), Cost::Estimated | Cost::Metered)
 }
 
-/// A `Cost::Metered` command is refused like others once the entry is at its limit. A transaction was admitted whole, so it needs this second limit.
+/// Checks the second, higher limit for a `Cost::Metered` command. Outside a transaction, such a command is
+/// refused at `WORK_MAX` like any other. A transaction is admitted as a whole, so its steps need this check.
 pub(crate) fn admit_metered(state: &State) -> Outcome {
     if state.entry.work < 4 * WORK_MAX {
         return Ok(());
@@ -70,7 +74,8 @@ pub(crate) fn admit_metered(state: &State) -> Outcome {
     ))
 }
 
-/// Charges a write its measured work, if that is more than it has paid since the entry's work was `before`.
+/// Charges a write's measured work, if that exceeds what the write has already been charged. `before` is the
+/// entry's work before the write.
 #[inline]
 pub(crate) fn end(state: &mut State, op: Op, before: u64) {
     let (measured, paid) = (state.entry.measured.take(), state.entry.work.saturating_sub(before));

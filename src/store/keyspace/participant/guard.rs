@@ -1,7 +1,11 @@
-//! Keeps batches away from the locks of transactions.
+//! Keeps ordinary batches away from the keys that transactions across partitions have locked.
 //!
-//! A batch that meets a lock does not run, and neither do its node's later ones, which may have commands of the same connections. The
-//! node then sends a `Resume`, learns which connections must wait, and submits the commands of the others again.
+//! A batch that meets a lock does not run, and neither do its node's later batches, which may have commands
+//! of the same connections. The node then sends a `Resume`, learns which connections must wait, and submits
+//! the commands of the others again.
+//!
+//! A *part* is this group's share of a transaction. It is *late* once it has made no progress for its
+//! timeout, and *stuck* some seconds later. Commands fail instead of waiting for a stuck part.
 
 use super::table::{Claim, Open};
 use super::{Keyspace, bare, push};
@@ -18,14 +22,15 @@ use quorate_resp::reply::{Version, Writer};
 fn add_locks(frame: &Frame<'_>, out: &mut Vec<u64>) {
     match frame.command() {
         Some(command) => locks::of_command(command, out),
-        // A new fence would refuse a part that has been admitted.
+        // A catalog change locks the whole group, because a new fence would refuse the keys of a part that
+        // has already been admitted.
         None if matches!(frame.opcode, SET | FENCE) => out.push(locks::WHOLE),
         None => {}
     }
 }
 
 impl Keyspace {
-    /// Whether the locks of a part exclude these.
+    /// Whether the locks of the part `by` conflict with `needed`.
     pub(super) fn is_excluded(&self, needed: &[u64], by: &Open) -> bool {
         if self.has_queue() && by.is_late(self.state.now) {
             by.terms.locks.excludes_declared(needed)

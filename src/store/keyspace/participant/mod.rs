@@ -1,5 +1,9 @@
-//! A group's side of transactions across partitions: it answers their messages. `guard` keeps other batches away from their locks, and
-//! `queue` decides who gets a lock next. `tentative` makes a transaction all or nothing under the limits of its groups.
+//! The participant's side of transactions across partitions: answers the messages of their coordinators.
+//!
+//! A *part* is one group's share of a transaction: its commands and their locks. A *barrier* is a part that
+//! changes nothing, and whose locks exclude only other transactions. `guard` keeps other batches away from
+//! locked keys, and `queue` decides who gets a lock next. `tentative` keeps a transaction atomic when it
+//! meets a limit in one of its groups.
 
 mod guard;
 mod offline;
@@ -34,12 +38,13 @@ use table::{Open, Phase, Terms};
 
 /// A committed part keeps its replies this long for a slow coordinator.
 const COMMITTED_TIMEOUT_MS: u32 = 30_000;
-/// The replies of all groups to one commit, which its coordinator holds at once. Writes may add twice as much.
+/// The limit on the replies of all groups to one commit, which the coordinator holds at once. Writes may add
+/// twice as much.
 const COMMIT_REPLIES_MAX: usize = 512 * MIB;
 /// The number under which the reply to a commit is recorded.
 const COMMIT_STEP: u32 = u32::MAX;
 
-/// Tells the node that the group has open parts, for as long as the result lives.
+/// Tells the node that the group has open parts. The announcement lasts until the returned token is dropped.
 pub type Announce = Arc<dyn Fn() -> Arc<()> + Send + Sync>;
 /// Tells the coordinator of a transaction, if it runs on this node, that its part has got its locks or should give them up.
 pub type Notify = Arc<dyn Fn(&Id) + Send + Sync>;
@@ -127,7 +132,7 @@ impl Keyspace {
         self.update_announcement();
     }
 
-    /// Calls `each` with the commands that these messages will run.
+    /// Calls `each` with the commands that these transaction messages will run.
     pub(super) fn commands_of(&self, messages: &[u8], mut each: impl FnMut(&[u8])) {
         for message in Frames::new(messages).filter_map(|frame| Message::decode(&frame)) {
             match message.verb {
@@ -160,7 +165,8 @@ impl Keyspace {
     fn receive(&mut self, message: Message<'_>, is_answered: bool) -> Option<Vec<u8>> {
         let (Message { verb, id, number, extra, body, .. }, node) = (message, self.sender());
         let phase = self.parts.open.get(&id).map(|open| open.phase);
-        // Any member could have forged the message, so such a group only finishes what an earlier protocol has begun.
+        // In a Byzantine-tolerant group, any member could have forged the message. So such a group only
+        // finishes the transactions that began under an earlier protocol.
         if self.authority.is_some_and(|authority| authority.is_byzantine) && self.parts.is_empty() {
             return matches!(verb, Verb::Resume | Verb::Release).then(|| bare(Status::Ok));
         }
@@ -196,7 +202,7 @@ impl Keyspace {
         Some(bare(Status::Ok))
     }
 
-    /// Takes a part out of the table for a new attempt, or makes it.
+    /// Takes a part out of the table for a new attempt, or creates the part.
     fn begin_attempt(&mut self, id: Id, attempt: u32, encoded: &[u8]) -> Option<Open> {
         let open = match self.parts.open.get(&id) {
             None if self.authority.is_some_and(|authority| authority.is_byzantine) => return None,
@@ -228,7 +234,7 @@ impl Keyspace {
         status.reply(1 + count, &items)
     }
 
-    /// The reply for a part with an `EXEC` that would not run.
+    /// Returns the refusal to send if a command of the part, such as an `EXEC`, would not run.
     fn refusal(&mut self, id: &Id) -> Option<Vec<u8>> {
         let commands = table::part(&self.state, id).map_or(&[][..], |part| part.commands);
         let atomic =
@@ -285,7 +291,7 @@ impl Keyspace {
         Status::Ok.reply(4 * self.parts.open.len(), &items)
     }
 
-    /// Runs a step or the commit, unless another node has.
+    /// Runs a step or the commit. If another node has already sent that step, returns the recorded reply.
     fn advance_part(&mut self, message: Message<'_>, is_answered: bool) -> Option<Vec<u8>> {
         let (id, is_commit) = (message.id, message.verb == Verb::Commit);
         let step = if is_commit { COMMIT_STEP } else { message.number };

@@ -1,4 +1,8 @@
-//! What a restore needs to finish the transactions that are open in the states of a stopped cluster. A running node uses none of it.
+//! The methods that a restore uses to finish the cross-partition transactions that are open in the states of
+//! a stopped cluster. A running node uses none of them.
+//!
+//! A *part* is one group's share of a transaction. A *program* describes a transaction that runs as numbered
+//! steps.
 
 use super::table::{self, Open, Phase};
 use crate::keyspace::Keyspace;
@@ -18,17 +22,18 @@ impl Keyspace {
         open.map(|(id, open)| (*id, decode_groups(&open.groups))).filter(|(_, it)| !it.is_empty()).collect()
     }
 
-    /// Whether its part of a transaction has begun to run.
+    /// Whether this group's part of a transaction has begun to run.
     pub fn has_run_part(&self, id: &Id) -> bool {
         self.parts.open.get(id).is_some_and(|open| Phase::Running <= open.phase)
     }
 
-    /// Whether its part of a transaction lacks its locks.
+    /// Whether this group's part of a transaction is waiting for its locks.
     pub fn has_waiting_part(&self, id: &Id) -> bool {
         self.parts.open.get(id).is_some_and(|open| open.phase == Phase::Waiting)
     }
 
-    /// Gives a waiting part its locks, whoever else wants them. Only for the state of a stopped cluster.
+    /// Gives a waiting part its locks, even if other parts want them. Use it only on the state of a stopped
+    /// cluster.
     pub fn force_locks(&mut self, id: Id) {
         if self.has_waiting_part(&id)
             && let Some(open) = self.parts.open.remove(&id)
@@ -37,12 +42,13 @@ impl Keyspace {
         }
     }
 
-    /// Whether its part has not committed, and gets its writes from the steps of a program.
+    /// Whether this group's part has not committed, and gets its writes from the steps of a program.
     pub fn awaits_steps(&self, id: &Id) -> bool {
         table::part(&self.state, id).is_some_and(|part| part.commands.is_empty() && !part.is_barrier)
     }
 
-    /// Whether it has the transaction's program. That is lost if the commit precedes the snapshot that was loaded.
+    /// Whether this group has the transaction's program. The program is lost if the commit precedes the
+    /// snapshot that was loaded.
     pub fn has_program(&self, id: &Id) -> bool {
         table::part(&self.state, id).is_some_and(|part| !part.program.is_empty())
             || self.unfinished.get(id).is_some_and(|program| !program.is_empty())

@@ -1,8 +1,11 @@
-//! The queue for locks, from feature level 5 on. A part that must wait stays in the table, and gets its locks in the entry that frees
-//! them, so waiting costs its coordinator no round of replication.
+//! The lock queue of transactions across partitions, from feature level 5 on.
 //!
-//! Waiters are served oldest first. A holder gives way to an older waiter only when its coordinator makes a new attempt, which it does
-//! while it waits in another group. So no cycle of waits lasts, and a coordinator that has seen all its locks granted still has them.
+//! A *part* is this group's share of a transaction. A part that must wait stays in the table, and gets its
+//! locks in the entry that frees them, so waiting costs its coordinator no round of replication.
+//!
+//! Waiters are served oldest first. A holder gives way to an older waiter only when its coordinator makes a
+//! new attempt, which it does while it waits in another group. So no cycle of waits lasts, and a coordinator
+//! that has seen all its locks granted still has them.
 
 use super::table::{self, Open, Phase};
 use super::{Keyspace, bare};
@@ -23,7 +26,8 @@ impl Keyspace {
         self.parts.open.iter().filter(move |(other_id, other)| *other_id != id && excludes(other))
     }
 
-    /// Whether a part is in the queue. One that is late would only keep its locks from others.
+    /// Whether a part is in the queue. A part whose coordinator has timed out is not, because it would only
+    /// keep its locks from others.
     fn is_waiting(&self, open: &Open) -> bool {
         open.phase == Phase::Waiting
             && !open.is_refused
@@ -31,7 +35,7 @@ impl Keyspace {
             && !open.is_late(self.state.now)
     }
 
-    /// Whether something older waits for the locks of a part.
+    /// Whether an older part or an older batch waits for the locks of a part.
     fn is_wanted(&self, id: &Id, own: &Open) -> bool {
         let is_older = |(other_id, other): (&Id, &Open)| {
             (other.terms.priority, other_id) < (own.terms.priority, id) && self.is_waiting(other)
@@ -40,14 +44,16 @@ impl Keyspace {
             || self.rivals(id, own).any(is_older)
     }
 
-    /// The fence of a resize waits only for holders. A waiter that ran behind it would fail here, and succeed in its other groups.
+    /// Whether a part may get its locks now. A group that a resize has frozen grants none: the freeze waits
+    /// only for holders, so a waiter that ran after it would fail here, and succeed in its other groups.
     fn may_lock(&self, id: &Id, own: &Open) -> bool {
         !self.state.routing.is_frozen()
             && !self.rivals(id, own).any(|(_, other)| other.holds_locks())
             && !self.is_wanted(id, own)
     }
 
-    /// Gives a part its locks, unless its commands would not run. Locks keep that verdict true.
+    /// Gives a part its locks, unless its commands would be refused. The locks keep the result of that check
+    /// valid.
     fn grant(&mut self, id: &Id, open: &mut Open) {
         let sender = self.state.entry.origin;
         self.state.entry.origin = open.origin.unwrap_or(sender);
@@ -116,7 +122,9 @@ impl Keyspace {
         Some(())
     }
 
-    /// A barrier changes nothing, so it needs no verdict of the other groups. If its coordinator returns, it learns of the loss.
+    /// Drops the barriers (parts that only exclude other transactions) whose coordinator is long silent. A
+    /// barrier changes nothing, so the other groups need not agree. If the coordinator returns, it learns of
+    /// the loss.
     fn drop_stuck_barriers(&mut self) {
         let is_stuck = |(_, open): &(&Id, &Open)| open.terms.is_barrier && open.is_stuck(self.state.now);
         for id in Vec::from_iter(self.parts.open.iter().filter(is_stuck).map(|(id, _)| *id)) {
@@ -124,7 +132,7 @@ impl Keyspace {
         }
     }
 
-    /// Grants the locks that have become free, and tells the holders of those that are wanted.
+    /// Grants the locks that have become free, and notifies the holders of locks that an older waiter wants.
     pub(super) fn advance_queue(&mut self) {
         let is_enqueued = |(_, open): &(&Id, &Open)| open.origin.is_some();
         let waiting = self.parts.open.iter().filter(is_enqueued).filter(|(_, open)| self.is_waiting(open));

@@ -22,7 +22,8 @@ fn error(text: &str) -> Vec<u8> {
     reply_of(|out| out.error(text))
 }
 
-/// Indexes charge for a key when it changes, and no command has changed these.
+/// Updates the memory charged to search indexes. Commands do this when they change a key, but these keys were
+/// changed outside a command.
 fn charge_indexes(state: &mut State) {
     if state.local.search.is_charged {
         state.local.search.charge_changes(&mut state.table);
@@ -33,7 +34,8 @@ impl Keyspace {
     pub(super) fn run_as(&mut self, mode: Mode, commands: &[u8], replies: Option<&mut Replies>) {
         let runs = matches!(mode, Mode::Admitted | Mode::Rehearsal | Mode::Script(_));
         let chunked = runs.then(|| carry::chunk_values(&mut self.state, commands)).flatten();
-        // Replies may be recorded, and only some replicas have run the reads that came before.
+        // Reseed from the generator for writes: replies may be recorded, but only some replicas have run the
+        // preceding reads.
         self.state.entry.prng = Prng::from_seed(self.state.entry.write_prng.next_u64());
         self.state.entry.mode = mode;
         self.run_entry(chunked.as_deref().unwrap_or(commands), replies);
@@ -45,7 +47,7 @@ impl Keyspace {
         }
     }
 
-    /// The reply to a command, which may have a `SCOPE`.
+    /// Runs one command, which may be preceded by a `SCOPE`, and returns its reply.
     pub(super) fn run_one(&mut self, mode: Mode, command: &[u8]) -> Vec<u8> {
         let mut made = Replies::default();
         self.run_as(mode, command, Some(&mut made));
@@ -72,7 +74,8 @@ impl Keyspace {
                 }
             }
             Verb::Borrow => {
-                // Its command has an effect only together with the keys.
+                // The command has its effect only together with the borrowed keys, so both are recorded as
+                // one write.
                 let mut writes = self.state.entry.atomic.writes.take();
                 let reply = self.run_with(extra, body);
                 if let (Some(writes), Some(command)) = (&mut writes, Scoped::all(body).next())
@@ -115,7 +118,7 @@ impl Keyspace {
         }
     }
 
-    /// The reply to a step that fails. A tentative one is stopped instead.
+    /// Returns the reply to a step that fails. A tentative step is stopped instead.
     fn refuse_step(&mut self, why: &CommandError) -> Vec<u8> {
         atomic::note_error(&mut self.state, why);
         error(&why.to_string())
@@ -126,7 +129,8 @@ impl Keyspace {
         charge_indexes(&mut self.state);
     }
 
-    /// The borrowed keys belong to other partitions, so they replace none, and no other command can see them.
+    /// Runs `command` with temporary copies of `keys`. These borrowed keys belong to other partitions, so
+    /// they replace no local key, and no other command can see them.
     pub(super) fn run_with(&mut self, keys: &[u8], command: &[u8]) -> Vec<u8> {
         let is_write =
             Frames::new(command).filter_map(|frame| frame.command()).any(|command| !command.op.is_read());

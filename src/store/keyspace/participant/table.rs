@@ -1,17 +1,18 @@
-//! [`Parts`]: the open transactions of a group, and the nodes whose batches wait for them.
+//! [`Parts`]: the open cross-partition transactions of a group, and the nodes whose batches wait for them.
 //!
-//! They are hidden records, so snapshots and digests cover them. They survive `FLUSHALL`, and do not count against the memory quota.
+//! A *part* is this group's share of a transaction. Parts and waiting nodes are stored as hidden records, so
+//! snapshots and digests cover them. They survive `FLUSHALL`, and do not count against the memory quota.
 //!
 //! ```text
 //! PREFIX · h · id                phase u8 · flags u8 · attempt u32 · step u32 · changed u64 · began u64 · origin, if enqueued · group u32...
 //! PREFIX · p · id                the part, until it commits
 //! PREFIX · r · id · step u32     a recorded reply; for step 0, the refusal of an enqueued part
 //! PREFIX · d · id · step u32     the writes of a tentative step, until the commit; the step is in big endian
-//! PREFIX · f · coordinator       the highest number of that coordinator that may no longer be prepared
+//! PREFIX · f · coordinator       that coordinator's highest transaction number that may no longer be prepared
 //! PREFIX · w · node u8           is stopped u8 · reserved until u64 · from feature level 5 on: priority u64 · lock u64...
 //! origin                         node u8 · shard u8 · incarnation u64
 //! ```
-//! Changing a time of this module needs a new feature level.
+//! Changing a timeout of this module needs a new feature level.
 
 use crate::commands::state::{State, as_string};
 use crate::table::audit::{PREFIX, TRANSACTIONS};
@@ -22,9 +23,9 @@ use quorate_resp::batch::{Frames, Reader};
 use quorate_resp::coordination::locks::{self, Locks, UNDECLARED, WHOLE};
 use quorate_resp::coordination::{COORDINATOR_BYTES, Id, Part, Status};
 
-/// Commands stop waiting for a part that is this far beyond its patience, and fail.
+/// A part is stuck once it is this far beyond its timeout. Commands then fail instead of waiting for it.
 const STUCK_MS: u64 = 3_000;
-/// A reservation lasts this long, so that a dead node's does not stay.
+/// A node's reservation of locks expires after this time, so that a dead node cannot keep one.
 const RESERVED_MS: u64 = 500;
 
 const IS_TAKEN_OVER: u8 = 1;
@@ -52,13 +53,13 @@ pub(super) enum Phase {
 pub(super) struct Open {
     pub phase: Phase,
     pub is_taken_over: bool,
-    /// Who has enqueued it, and so owns its watches. `None` for a part of feature level 4.
+    /// The front end that enqueued the part, and so owns its watches. `None` for a part of feature level 4.
     pub origin: Option<Origin>,
-    /// It was enqueued, and its commands were not admitted when its turn came.
+    /// The part was enqueued, and its commands were refused when its turn came.
     pub is_refused: bool,
     pub attempt: u32,
     pub step: u32,
-    /// When it last made progress.
+    /// When the part last made progress.
     pub changed: Stamp,
     /// The time that all its steps see, so that no key expires between them.
     pub began: Stamp,
@@ -66,7 +67,7 @@ pub(super) struct Open {
     pub terms: Terms,
 }
 
-/// What follows from the part's record. It is empty after the commit.
+/// The properties that are derived from the part's record. They are reset at the commit.
 #[derive(PartialEq, Eq, Debug, Default)]
 pub(super) struct Terms {
     pub priority: u64,
@@ -87,11 +88,11 @@ struct Waiter {
     /// A batch of the node was turned away, so its later ones must not run first.
     is_stopped: bool,
     reserved_until: Stamp,
-    /// `None` below feature level 5, where it reserves the whole group.
+    /// `None` below feature level 5, where the node reserves the whole group.
     claim: Option<Claim>,
 }
 
-/// It is a function of the records.
+/// The open parts and the waiting nodes. They are derived from the records alone.
 #[derive(PartialEq, Eq, Debug, Default)]
 pub(crate) struct Parts {
     pub(super) open: SortedMap<Id, Open>,
@@ -156,7 +157,9 @@ fn is_fenced(state: &State, id: &Id) -> bool {
     Some(number) <= get(state, FENCE, coordinator)
 }
 
-/// A fence never expires, because a coordinator may be paused for any time. There is one for each that has failed in a transaction.
+/// Records that this transaction, and earlier ones of its coordinator, may no longer be prepared. Such a
+/// fence never expires, because a coordinator may be paused for any time. There is one for each coordinator
+/// that has failed during a transaction.
 pub(super) fn fence(state: &mut State, id: &Id) {
     if !is_fenced(state, id) {
         put(state, FENCE, &id[..COORDINATOR_BYTES], &id[COORDINATOR_BYTES..]);
@@ -168,7 +171,8 @@ impl Terms {
         Terms { priority, timeout_ms, is_barrier, locks: Locks::decode(locks) }
     }
 
-    /// Also locks the undeclared keys that a script has written tentatively, which others could use once the part is late.
+    /// Loads the part's terms. Its locks also include the undeclared keys that a script has written
+    /// tentatively, which others could otherwise use once the part is late.
     pub fn load(state: &State, id: &Id) -> Terms {
         let terms = part(state, id).map(Terms::of).unwrap_or_default();
         let mut all = terms.locks.as_slice().to_vec();
@@ -182,7 +186,7 @@ impl Terms {
 }
 
 impl Open {
-    /// Stores a new part, unless it is malformed or too late.
+    /// Stores a new part, unless it is malformed or its transaction has been fenced.
     pub fn create(state: &mut State, id: &Id, encoded: &[u8]) -> Option<Open> {
         let part = Part::decode(encoded).filter(|_| !is_fenced(state, id))?;
         put(state, PART, id, encoded);
@@ -223,7 +227,8 @@ impl Open {
         matches!(self.phase, Phase::Locked | Phase::Running)
     }
 
-    /// An enqueued transaction is committed once any group has begun to run it. Whoever has taken it over must see all such groups.
+    /// Whether the part must be confirmed before it runs. An enqueued transaction is committed once any group
+    /// has begun to run it, so a node that has taken it over must see all such groups.
     pub fn needs_confirmation(&self) -> bool {
         self.phase == Phase::Locked && self.is_taken_over && self.origin.is_some()
     }
@@ -232,7 +237,7 @@ impl Open {
         (self.phase == Phase::Running).then_some(self.began)
     }
 
-    /// Its coordinator has been silent for so long that others may take it over.
+    /// Whether the coordinator has been silent for so long that other nodes may take the transaction over.
     pub fn is_late(&self, now: Stamp) -> bool {
         u64::from(self.terms.timeout_ms) <= now.0.saturating_sub(self.changed.0)
     }
@@ -304,9 +309,10 @@ impl Parts {
         state.remove(&key(HEADER, id));
     }
 
-    /// Whether a part of feature level 4 that is not in the table may have its locks. A younger holder gives way to an older waiter, so there is no deadlock.
+    /// Whether a part of feature level 4 may have its locks. The part must not be in the table. A younger
+    /// holder gives way to an older waiter, so there is no deadlock.
     pub(super) fn lock_status(&self, id: &Id, own: &Open, now: Stamp) -> Status {
-        // A reservation waits for all holders, so whoever waits for it does too.
+        // A node's reservation waits for all holders, so a part that waits for the reservation does too.
         let is_reserved = self.waiters.values().any(|waiter| now < waiter.reserved_until);
         let mut must_wait = is_reserved && !own.holds_locks();
         for (other_id, other) in self.open.iter().filter(|(_, other)| other.phase != Phase::Committed) {

@@ -1,8 +1,11 @@
-//! Keeps the limits of one group from stopping a transaction that has an effect in another, from feature level 6 on.
+//! Keeps the limits of one group from stopping a transaction that has an effect in another, from feature
+//! level 6 on.
 //!
-//! A share that runs in the commit is *rehearsed* before the group grants its locks: it runs, and is undone. The steps of a program are
-//! *tentative*: each repeats the group's earlier writes, runs, and is undone. Only the list of writes is stored, and the commit repeats it
-//! for good. So the records between two entries never hold a part of a transaction, and a stopped one needs only its list dropped.
+//! A *part* is one group's share of a transaction. A part whose commands run in the commit is *rehearsed*
+//! before the group grants its locks: it runs, and is undone. A transaction that runs as numbered steps has
+//! *tentative* steps: each repeats the group's earlier writes, runs, and is undone. Only the list of writes
+//! is stored, and the commit repeats it permanently. So between two entries the records never hold half a
+//! transaction, and stopping a transaction only drops its list.
 //!
 //! ```text
 //! write   Verb::Run [seed u64] [command]  |  Verb::Borrow [keys] [command]  |  Verb::Remove [key]
@@ -26,7 +29,8 @@ use quorate_resp::coordination::locks::Locks;
 use quorate_resp::coordination::{Id, Message, Part, STOPPED, Scoped, Verb, too_much_carried};
 use quorate_resp::reply::{Version, Writer};
 
-/// The work of repeating the earlier writes, times the number of the step. Changing it needs a new feature level.
+/// The limit on the work of repeating the earlier writes, multiplied by the number of the step. Changing it
+/// needs a new feature level.
 const REPEATED_WORK_MAX: u64 = 16 * MEASURED_MAX;
 
 impl Keyspace {
@@ -46,7 +50,8 @@ impl Keyspace {
         result
     }
 
-    /// The index and the error of each transaction in a part that a limit would stop here.
+    /// Rehearses a part. Returns the index and the error of each of its commands that a limit would stop in
+    /// this group.
     pub(super) fn rehearse_share(&mut self, id: &Id) -> Vec<(usize, Vec<u8>)> {
         let Some(Part { commands, groups, locks, .. }) = table::part(&self.state, id) else {
             return Vec::new();
@@ -76,7 +81,7 @@ impl Keyspace {
         })
     }
 
-    /// Runs a step, and leaves only the list of its writes.
+    /// Runs a step and undoes it. Only the list of its writes is stored.
     pub(super) fn run_tentative_step(&mut self, message: Message<'_>) -> Vec<u8> {
         let earlier = table::deferred_writes(&self.state, &message.id);
         let outcome = self.rehearse(|keyspace, savepoint| {
@@ -120,7 +125,8 @@ impl Keyspace {
         atomic.is_active = false;
         let writes = atomic.writes.take().unwrap_or_default();
         atomic.stop.take().map_or(Ok(()), Err)?;
-        // The commit will give its chunks other numbers.
+        // The commit will give the new chunks other numbers, so the reply must contain the values instead of
+        // references.
         if message.verb == Verb::Run && self.state.table.has_new_chunks(&savepoint.table) {
             reply =
                 carry::inline_values(&self.state, &reply).ok_or(CommandError::limit(too_much_carried()))?;

@@ -1,4 +1,5 @@
-//! One group's side of a transaction, message by message.
+//! Tests one group's side of a transaction across partitions, message by message. A *part* is the group's
+//! share of the transaction.
 
 use crate::Store;
 use crate::table::audit;

@@ -1,4 +1,7 @@
-//! [`Index`]: counts the references to each chunk. It is a function of the records, and is not stored.
+//! [`Index`]: counts the references to each chunk of a large value. It is derived from the records, and is not stored.
+//!
+//! Keys, uploads in progress and *holds* refer to chunks. A hold keeps the chunks of a deleted value for a
+//! while, for clients that are still reading it. A record's *weight* is its logical size in bytes.
 
 use super::packed::Packed;
 use super::summaries::BlockSummaries;
@@ -9,7 +12,7 @@ use quorate_core::base::Stamp;
 use quorate_resp::blob::Reference;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Who refers to a chunk.
+/// The kind of record that refers to a chunk.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum User {
     Key,
@@ -33,7 +36,8 @@ struct Usage {
 pub(crate) struct Index {
     /// The keys of a cache's usage records.
     pub uses: BTreeSet<Box<[u8]>>,
-    /// Whether the counter exists. Below feature level 3 it cannot, and records that look like chunks are then a client's.
+    /// Whether the hidden counter that numbers chunks exists. Below feature level 3 it cannot, and records
+    /// that look like chunks are then a client's.
     is_active: bool,
     /// Invariant: no entry is all zeros.
     chunks: BTreeMap<u64, Usage>,
@@ -42,7 +46,8 @@ pub(crate) struct Index {
     unused_bytes: u64,
     /// The references by keys and uploads, by chunk and by the length that they cover. Invariant: no count is zero.
     lengths: BTreeMap<(u64, usize), i64>,
-    /// The chunks that are longer than all those references. A value that shared such a chunk was appended to, and is gone.
+    /// The chunks that are longer than any reference to them. This happens when a value that shared the chunk
+    /// was appended to and then deleted.
     overlong: BTreeSet<u64>,
     /// The weight of the chunks that only holds refer to.
     held_bytes: u64,
@@ -60,7 +65,8 @@ pub(crate) struct Index {
     pub summaries: BlockSummaries,
 }
 
-/// What has happened since the last collection. Every entry ends with one, so no snapshot needs this.
+/// The changes since unused chunks were last collected. Every entry ends with a collection, so no snapshot
+/// needs this.
 #[derive(PartialEq, Eq, Debug, Default)]
 pub(crate) struct Recent {
     /// The chunks that a key has stopped referring to.
@@ -120,7 +126,7 @@ impl Index {
         let unowned = self.chunks.iter().filter(|(_, usage)| usage.owners == 0).map(|(chunk, _)| chunk);
         unowned.chain(&self.overlong).copied().filter(|chunk| self.has_dead_bytes(*chunk))
     }
-    /// The chunks with a dead end that no reader holds, each with the length that is in use.
+    /// The chunks that have unused bytes at their end and no hold, each with the length that is in use.
     pub fn overlong(&self) -> impl Iterator<Item = (u64, usize)> {
         let is_free = |chunk: &&u64| self.is_active && self.chunks[*chunk].holds == 0;
         self.overlong.iter().filter(is_free).filter_map(|chunk| Some((*chunk, self.used_len(*chunk)?)))
@@ -143,7 +149,7 @@ impl Index {
     pub fn is_unused(&self, chunk: u64) -> bool {
         self.unused.contains(&chunk)
     }
-    /// It lasts until the chunk's record changes.
+    /// Sets the bytes that were packed out of a chunk. The value lasts until the chunk's record changes.
     pub fn set_packed_bytes(&mut self, chunk: u64, bytes: u64) {
         self.change(chunk, |usage| usage.packed = bytes);
     }
@@ -155,21 +161,21 @@ impl Index {
         std::mem::take(&mut self.recent)
     }
 
-    /// The table has gained this record.
+    /// Counts a record that the table has gained.
     #[inline]
     pub fn add(&mut self, record: &Record) {
         self.count_record(record, 1);
     }
-    /// The table has lost this record.
+    /// Uncounts a record that the table has lost.
     #[inline]
     pub fn remove(&mut self, record: &Record) {
         self.count_record(record, -1);
     }
-    /// A string has replaced the value of this record.
+    /// Uncounts the references in a record whose value a string has replaced.
     pub fn remove_values(&mut self, record: &Record) {
         self.count_references(record, -1);
     }
-    /// A key has gained (1) or lost (-1) values with these references.
+    /// Counts references that a key has gained (`change` is 1) or lost (-1).
     #[inline]
     pub fn count_values<'r>(&mut self, references: impl Iterator<Item = Reference<'r>>, change: i64) {
         references.for_each(|reference| self.count(User::Key, reference, change));
@@ -309,7 +315,7 @@ impl Index {
         }
     }
 
-    /// Panics unless it describes these records.
+    /// Panics unless the index matches these records.
     pub fn check<'r>(&self, records: impl Iterator<Item = &'r Record>) {
         let mut expected = Index::default();
         records.for_each(|record| expected.add(record));
@@ -318,7 +324,8 @@ impl Index {
     }
 }
 
-/// As whom a string refers to chunks. The bytes of a chunk are a client's, and may look like anything.
+/// Returns in which role a string record refers to chunks, if any. A chunk itself refers to none: its bytes
+/// are a client's, and may look like a reference.
 fn user_of(record: &Record) -> Option<User> {
     match record.key().strip_prefix(PREFIX) {
         None => Some(User::Key),

@@ -1,7 +1,8 @@
-//! [`Packed`]: the chunks that an entry has created and abandoned, without their repeated blocks.
+//! [`Packed`]: compresses the chunks of large values that an entry has created and abandoned, by storing repeated blocks once.
 //!
-//! Below feature level 4, only the end of an entry decides which of them get a hold, so none can be freed sooner. A short entry can abandon
-//! gigabytes, but only of zeros and copies. Their records are emptied, and the few that remain after the collection are filled again.
+//! Below feature level 4, only the end of an entry decides which chunks get a *hold*, which keeps them for
+//! readers, so none can be freed sooner. A short entry can abandon gigabytes, but only of zeros and copies.
+//! Their records are emptied, and the few that remain after the collection are filled again.
 
 use super::{chunk, chunk_key};
 use crate::table::Table;

@@ -2,7 +2,7 @@
 
 use quorate_core::base::SortedMap;
 
-/// Where a byte of JSON text lies.
+/// The lexer's state at a byte of JSON text.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) enum Lexer {
     #[default]
@@ -11,7 +11,7 @@ pub(crate) enum Lexer {
     Escaped,
 }
 
-/// Enough about a block of text to skip it. Depths are relative to its start.
+/// The information that is needed to skip a block of text. Nesting depths are relative to its start.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BlockSummary {
     /// 0 if the block has not been scanned.
@@ -24,11 +24,11 @@ pub(crate) struct BlockSummary {
     pub commas: u16,
 }
 
-/// The outline of each block, by chunk. An entry ends with any change of its chunk's record.
+/// The summaries of each chunk's blocks. They are dropped on any change of the chunk's record.
 #[derive(Debug, Default)]
 pub(crate) struct BlockSummaries(pub SortedMap<u64, Vec<BlockSummary>>);
 
-/// Equal tables may have different outlines.
+/// Always equal, because equal tables may have different summaries.
 impl PartialEq for BlockSummaries {
     fn eq(&self, _: &BlockSummaries) -> bool {
         true

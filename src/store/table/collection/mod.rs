@@ -58,15 +58,15 @@ impl Type {
     }
 }
 
-/// The part of a collection that lies in its key's record.
+/// The part of a collection that is stored in its key's record.
 #[derive(Clone)]
 pub(crate) struct Collection {
     kind: Type,
-    /// Names its pages. It is 0 until the first page is made.
+    /// The id in the keys of the collection's pages. It is 0 until the first page is made.
     pub(crate) id: u64,
     /// Invariant: the sum of the weights of its pages.
     pub(crate) page_bytes: u64,
-    /// At least the length of the longest name and value.
+    /// An upper bound of the length of any name or value.
     pub(crate) longest: u32,
     pub(crate) meta: Vec<u8>,
     /// A tree without a root here is empty. Invariant: a root that is a branch has at least two children.
@@ -105,7 +105,7 @@ impl Collection {
         self.roots.get(tree).unwrap_or(&node::EMPTY)
     }
 
-    /// Without the pages.
+    /// The allocated memory, excluding the pages.
     #[inline]
     pub fn allocated_bytes(&self) -> usize {
         let roots = self.roots.iter().map(Node::allocated_bytes).sum::<usize>();

@@ -20,9 +20,9 @@ const LENGTH_BYTES: usize = 4;
 /// The value of a branch's entry.
 const CHILD_BYTES: usize = 16;
 
-/// The processor follows a longer range by itself.
+/// The maximum number of entries to prefetch. The processor prefetches a longer range by itself.
 const PREFETCHED_MAX: usize = 16;
-/// So many slots fill a cache line.
+/// The number of slots in a cache line.
 const LINE_SLOTS: usize = LINE_BYTES / size_of::<Slot>();
 
 pub(crate) static EMPTY: Node = Node::new(0);
@@ -41,8 +41,8 @@ impl<'a> Key<'a> {
     pub fn new(order: u64, name: &'a [u8]) -> Key<'a> {
         Key { order, name }
     }
-    /// The shortest key between a separator and `first`, the least key that it covers. It is never longer than the separator, and has
-    /// no byte that `first` lacks.
+    /// Returns the shortest key between this separator and `first`, the least key that the separator covers.
+    /// The result is a prefix of `first`, and never longer than the separator.
     pub fn toward(self, first: Key<'a>) -> Key<'a> {
         let common = self.name.iter().zip(first.name).take_while(|(a, b)| a == b).count();
         let len = if self.order == first.order { self.name.len().min(common + 1) } else { 0 };
@@ -92,7 +92,7 @@ pub(crate) struct Node {
     height: u8,
     /// Invariant: the number of values that are references to large values. A branch has none.
     references: u32,
-    /// Invariant: the number of leaf entries in it or below it.
+    /// Invariant: the number of leaf entries in this node or below it.
     total: usize,
     /// Invariant: the encoded bytes of its entries.
     bytes: usize,
@@ -139,7 +139,8 @@ impl Node {
     fn count_reference(&self, value: &[u8]) -> u32 {
         u32::from(self.is_leaf() && is_reference(value))
     }
-    /// The work of copying it or moving it to another page. An ordinary node is paid for by the changes that filled or emptied it.
+    /// The work of copying the node or moving it to another page. The work for an ordinary node was already
+    /// charged to the changes that filled or emptied it.
     pub(crate) fn moving_work(&self) -> u64 {
         if self.is_leaf() {
             crate::table::work::of_references(self.references())
@@ -156,7 +157,7 @@ impl Node {
         start..start + u32::from_le_bytes(*len) as usize
     }
 
-    /// What a search reads first.
+    /// The cache lines that a search reads first.
     #[inline(always)]
     pub(crate) fn slot_lines(&self) -> Lines {
         Lines::of(&self.slots[..])
@@ -167,7 +168,8 @@ impl Node {
         Lines::of(&self.data[..]).prefetch_first();
         Lines::of(&self.data[self.data.len()..]).prefetch_first();
     }
-    /// Starts loading these entries, as far as they exist. Otherwise each would wait for the length of the one before it.
+    /// Prefetches those of these entries that exist. Otherwise the read of each would wait for the length of
+    /// the previous one.
     pub(crate) fn prefetch_entries(&self, indices: Range<usize>) {
         indices.take(PREFETCHED_MAX).for_each(|index| Lines::of(self.bytes_near(index)).prefetch());
     }
@@ -175,18 +177,18 @@ impl Node {
     pub(crate) fn guess(&self, order: u64) -> usize {
         self.slots.get(1..).map_or(0, |slots| slots.partition_point(|slot| slot.order <= order))
     }
-    /// Whether the order lies between those of its first and its last entry.
+    /// Whether `order` is between the orders of the node's first and last entries.
     pub(crate) fn spans(&self, order: u64) -> bool {
         let ends = self.slots.first().zip(self.slots.last());
         ends.is_some_and(|(first, last)| (first.order..=last.order).contains(&order))
     }
-    /// About the bytes of an entry, to be prefetched. This reads none of them.
+    /// The approximate bytes of an entry, for prefetching. This reads none of them.
     pub(crate) fn bytes_near(&self, index: usize) -> &[u8] {
         let Some(slot) = self.slots.get(index) else { return &[] };
         let rest = &self.data[slot.at as usize - LENGTH_BYTES..];
         &rest[..rest.len().min(self.bytes / self.len())]
     }
-    /// Whether it needs no split after a value has grown from `old` to `new` bytes.
+    /// Whether the node needs no split after a value has grown from `old` to `new` bytes.
     pub(crate) fn has_space(&self, old: usize, new: usize) -> bool {
         self.len() <= ENTRIES_MAX && self.bytes + new <= BYTES_MAX + old
     }
@@ -278,7 +280,8 @@ impl Node {
     }
     /// Moves the entries from `index` on into a new node.
     pub(crate) fn split_off(&mut self, index: usize) -> Node {
-        // A long entry stays in place, or each short one that is inserted beside it would copy it.
+        // Move the short part and leave a long entry in place. Otherwise each short entry that is inserted
+        // beside the long one would copy it.
         let is_short = |part: Range<usize>| {
             let lengths = part.map(|at| self.entry(at)).map(|entry| entry.key.name.len() + entry.value.len());
             2 * BYTES_MAX < self.bytes && lengths.sum::<usize>() < self.bytes / 16
@@ -344,7 +347,8 @@ impl Node {
         };
         Key::new(right.order, &right.name[..len.min(right.name.len())])
     }
-    /// Whether it should be merged with a sibling. A root with one child must be replaced by it, however long that child's key is.
+    /// Whether the node should be merged with a sibling. A root with one child must be replaced by that
+    /// child, however long the child's key is.
     pub(crate) fn is_sparse(&self) -> bool {
         let has_one_child = !self.is_leaf() && self.len() == 1;
         has_one_child || (self.len() <= ENTRIES_MAX / 4 && self.bytes <= BYTES_MAX / 4)

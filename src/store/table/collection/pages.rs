@@ -121,18 +121,19 @@ impl Address {
     }
 }
 
-/// The pages of a table and their owners. It is a function of the records, and is not stored.
+/// The pages of a table and their owners. The index is derived from the records, and is not stored.
 #[derive(Default, PartialEq, Eq, Debug)]
 pub(crate) struct Index {
     /// The collection id and the number of each page.
     pages: BTreeSet<(u64, u64)>,
-    /// The ids that the records of keys have, with those keys.
+    /// The id of each collection that a key owns, with that key.
     owners: BTreeMap<u64, Box<[u8]>>,
     /// Invariant: the ids that pages have and no owner has.
     orphans: BTreeSet<u64>,
     /// The weight of all pages, less that of the pages that have an owner. It is negative while a snapshot is partly loaded.
     orphan_bytes: i64,
-    /// The pages that were created since the last step. Every entry ends with one, so no snapshot needs this.
+    /// The pages that were created since the last `step`. Every entry ends with a step, so no snapshot needs
+    /// this.
     created: usize,
 }
 
@@ -151,12 +152,12 @@ impl Index {
         std::mem::take(&mut self.created)
     }
 
-    /// The table has gained this record.
+    /// Indexes a record that the table has gained.
     #[inline]
     pub fn add(&mut self, record: &Record) {
         self.count(record, 1);
     }
-    /// The table has lost this record.
+    /// Removes a record that the table has lost from the index.
     #[inline]
     pub fn remove(&mut self, record: &Record) {
         self.count(record, -1);
@@ -188,7 +189,8 @@ impl Index {
         let is_orphan = !self.owners.contains_key(&id) && self.numbers(id).next().is_some();
         _ = if is_orphan { self.orphans.insert(id) } else { self.orphans.remove(&id) };
     }
-    /// Pages have grown by `bytes`, or an owner's pages have shrunk by them.
+    /// Adjusts `orphan_bytes` after pages have grown by `bytes`, or after an owner's total has shrunk by
+    /// `bytes`.
     pub fn add_bytes(&mut self, bytes: i64) {
         self.orphan_bytes = self.orphan_bytes.wrapping_add(bytes);
     }
@@ -203,7 +205,7 @@ impl Index {
             .map_or(0, |(id, _)| *id)
             .max(self.owners.last_key_value().map_or(0, |(id, _)| *id))
     }
-    /// An id for a collection that is in the table and has none.
+    /// Assigns an id to the collection at `key`, which is in the table and has none.
     pub(crate) fn add_owner(&mut self, key: &[u8]) -> u64 {
         let id = self.unused_id();
         self.owners.insert(id, key.into());

@@ -23,7 +23,7 @@ impl<'a> Reader<'a> {
         static NONE: Collection = Collection::new(Type::List);
         Reader::new(table, &NONE)
     }
-    /// It is empty unless the record is a collection.
+    /// The reader is empty unless the record is a collection.
     #[inline]
     pub fn of(table: &'a Table, record: Option<&'a Record>) -> Reader<'a> {
         match record.map(Record::view) {
@@ -69,8 +69,8 @@ impl<'a> Tree<'a> {
         }
         node.search(key).ok().map(|index| node.entry(index).value)
     }
-    /// Prefetches the entries with these orders and the nodes above them, one level at a time. Returns the leaves that probably hold
-    /// them, unless the root is the only one.
+    /// Prefetches the entries whose keys have these `Key::order`s, and the nodes above them, one tree level
+    /// at a time. Returns the leaves that probably hold them, unless the root is the only leaf.
     pub fn prefetch(self, orders: &[u64]) -> Group<Address> {
         let mut entries: Group<(&Node, usize)> =
             orders.iter().map(|order| (self.root, self.root.guess(*order))).collect();
@@ -87,7 +87,8 @@ impl<'a> Tree<'a> {
         }
         pages
     }
-    /// Like `prefetch`, but tries these leaves instead of descending. Returns the orders that are not within theirs, and the entries.
+    /// Like `prefetch`, but tries these leaves instead of descending. Returns the orders that are outside
+    /// their leaf's range, and the entries to prefetch.
     pub fn prefetch_in(self, leaves: &[Hint], orders: &[u64]) -> (Group<u64>, Upcoming) {
         prefetch::records(self.table, &leaves.iter().map(|leaf| leaf.place).collect::<Group<_>>());
         let node = |leaf: &Hint| match self.table.search(leaf.place).next().and_then(Record::cached_view) {
@@ -142,7 +143,8 @@ impl<'a> Tree<'a> {
         }
         0..node.total()
     }
-    /// The record of the leaf that holds a rank, which may be a stub, and the ranks of that leaf. `None` if the leaf is the root.
+    /// The record of the leaf that holds a rank, and the ranks of that leaf. The record may be a stub for a
+    /// leaf on disk. `None` if the leaf is the root.
     pub fn page_at(self, rank: usize) -> Option<(&'a Record, Range<usize>)> {
         let (mut node, mut within) = (self.root, rank);
         while !node.is_leaf() && rank < self.len() {
@@ -159,7 +161,7 @@ impl<'a> Tree<'a> {
         None
     }
 
-    /// The way to the leaf that covers the key. It reads no leaf. `None` if the root is the only one.
+    /// The path to the leaf that covers the key. It reads no leaf. `None` if the root is the only leaf.
     pub fn path_to(self, key: Key<'_>) -> Option<Path<'a>> {
         let (mut node, mut branches) = (self.root, Vec::new());
         while !node.is_leaf() {

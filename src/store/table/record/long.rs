@@ -1,10 +1,12 @@
-//! Long values, which can be stored apart from their records, and the stubs that then stand for them.
+//! Long values, which can be stored on disk apart from their records, and the *stubs* that then stand for
+//! them.
 //!
 //! ```text
 //! stub   record type u8 · encoded length u32 · logical bytes u32 · longest string u32 · digest 28
 //! ```
-//! Checkpoints and digests have the stub of every long value, whether it is cached or not. So which values are long depends only on their
-//! records, and changing the rule needs a new feature level.
+//! Checkpoints (the snapshots on a node's disk) and digests have the stub of every long value, whether it is
+//! cached or not. So which values are long depends only on their records, and changing the rule needs a new
+//! feature level.
 
 use super::{COLD, HASHED, Hash, Kind, LONG, Other, RECORD_OVERHEAD, Record, STORED, Value, View};
 use crate::table::chunks::is_chunk;
@@ -22,7 +24,7 @@ const SHORT_BYTES_MAX: usize = 128;
 const SUMMARY_BYTES: usize = 13;
 pub(super) const STUB_BYTES: usize = SUMMARY_BYTES + ValueDigest::BYTES;
 
-/// What the table's accounts need to know of a long value.
+/// What the table's size accounting needs to know about a long value.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Summary {
     /// The record's first byte in a snapshot.
@@ -43,7 +45,8 @@ impl Summary {
         let (kind, len, weight) = (bytes.get_u8(), bytes.get_u32_le(), bytes.get_u32_le());
         Summary { kind, len, weight, longest: bytes.get_u32_le() }
     }
-    /// The number of fields of a record that consists of them. Each counts more in logical bytes than in its encoding.
+    /// The number of fields of a hash-like record. It follows from the fixed difference between a field's
+    /// logical and encoded size.
     pub fn fields(self) -> u64 {
         (u64::from(self.weight) + 4).saturating_sub(self.len.into()) / (FIELD_OVERHEAD - 8)
     }
@@ -66,8 +69,9 @@ fn is_long_length(len: usize) -> bool {
 }
 
 impl Other {
-    /// Whatever the table's indexes are made from stays in memory: references to large values, collection ids, branches, the deadlines of
-    /// fields, models and the system's own records.
+    /// Whether the value may move to disk. Data from which the table's indexes are derived must stay in
+    /// memory: references to large values, collection ids, branches, the deadlines of fields, models and
+    /// system records.
     #[inline]
     pub(super) fn is_long(&self) -> bool {
         match self {
@@ -119,7 +123,7 @@ impl Record {
             Value::Other(other) => matches!(other.0, Other::Page(_)),
         }
     }
-    /// Its first byte in a snapshot that has its value.
+    /// The record's type byte in a snapshot that includes its value.
     #[inline]
     pub fn kind(&self) -> u8 {
         match self.raw_view() {
@@ -144,7 +148,7 @@ impl Record {
         if self.is_long() { self.weight() - self.key().len() as u64 - RECORD_OVERHEAD } else { 0 }
     }
 
-    /// Call it after the value has changed.
+    /// Updates the flags after the value has changed.
     #[inline(always)]
     pub(in crate::table) fn reclassify(&mut self) {
         self.header &= !(HASHED | STORED);
@@ -173,12 +177,12 @@ impl Record {
         }
     }
 
-    /// Its value as the segments have it. Only a string needs no `scratch`.
+    /// The value as it is encoded on disk. Any type but a string is written to `scratch`.
     pub(in crate::table) fn encoded<'a>(&'a self, scratch: &'a mut Vec<u8>) -> &'a [u8] {
         scratch.clear();
         self.string_or_encode(scratch).unwrap_or(scratch)
     }
-    /// Returns a string, and appends any other value to `out`.
+    /// Returns the value if it is a string. Any other value is encoded and appended to `out`.
     pub(in crate::table) fn string_or_encode(&self, out: &mut Vec<u8>) -> Option<&[u8]> {
         match self.view() {
             View::String(value) => return Some(value),
@@ -270,7 +274,8 @@ impl Record {
         Some(record)
     }
 
-    /// Puts another form of the same record into its slot.
+    /// Replaces the record with another form of itself (stub or loaded), and returns the old form. The rank
+    /// and the change and use flags are kept.
     pub(in crate::table) fn exchange(&mut self, mut other: Record) -> Record {
         let kept = !super::LOW_BITS | super::CHANGED | super::NEW | super::USED;
         other.header = other.header & !kept | self.header & kept;

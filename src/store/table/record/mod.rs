@@ -1,4 +1,8 @@
-//! A key with its value.
+//! `Record`: a key with its value and deadline, as the table stores it.
+//!
+//! A key's *mark* is the low 32 bits of its hash. A *long* value can move to the segment files on disk. The
+//! record is then *cold*, and is replaced by a *stub* that refers to the value. A *checkpoint* here is a
+//! snapshot with stubs.
 
 mod long;
 
@@ -13,27 +17,28 @@ use crate::values::ValueDigest;
 use quorate_core::base::Stamp;
 use quorate_resp::blob::is_reference;
 
-/// Logical bytes of a record beside its key and value: what it takes in its bucket, in the allocator and in the deadlines, rounded.
+/// The logical bytes of a record in addition to its key and value. They approximate its cost in its bucket,
+/// in the allocator and in the index of deadlines.
 pub(crate) const RECORD_OVERHEAD: u64 = 64;
 
-/// How many low bits of its bucket's number a record knows.
+/// How many low bits of its bucket's number a record stores.
 pub(super) const RANK_BUCKET_BITS: u32 = 16;
 const HAS_DEADLINE: u64 = 1 << 15;
-/// Its value can be stored apart from it (`long`).
+/// The value can be stored apart from the record (see `long`).
 pub(super) const LONG: u64 = 1 << 14;
-/// It is a stub: a summary stands in place of its value. Implies `LONG`, `HASHED` and `STORED`.
+/// The record is a stub: a summary stands in place of its value. Implies `LONG`, `HASHED` and `STORED`.
 pub(super) const COLD: u64 = 1 << 13;
-/// It holds the digest of its value.
+/// The record holds the digest of its value.
 pub(super) const HASHED: u64 = 1 << 12;
-/// Its value is in the segments, and has a reference for it. Implies `HASHED`.
+/// The value is in the segment files, and the record holds a reference to it. Implies `HASHED`.
 pub(super) const STORED: u64 = 1 << 11;
-/// It differs from the last checkpoint.
+/// The record differs from the last checkpoint.
 pub(super) const CHANGED: u64 = 1 << 10;
-/// The last checkpoint does not have its key.
+/// The last checkpoint does not have the record's key.
 pub(super) const NEW: u64 = 1 << 9;
-/// It was used since the cache last looked at it.
+/// The record was used since the cache's eviction sweep last passed it.
 pub(super) const USED: u64 = 1 << 8;
-/// The mask of a key's length. No `Value::String` has a key this long, so no head is a `rank_end`.
+/// The mask of a key's length. No `Value::String` has a key this long, so no header equals a `rank_end`.
 const KEY_LEN: u64 = USED - 1;
 const LOW_BITS: u64 = (1 << 16) - 1;
 const DEADLINE_BYTES: usize = 8;
@@ -41,7 +46,8 @@ const DEADLINE_BYTES: usize = 8;
 /// A key with its value: one allocation for a string.
 #[derive(Clone)]
 pub(crate) struct Record {
-    /// Its `rank`, and in the low bits its flags. Only a `Value::String` uses `HAS_DEADLINE` and `KEY_LEN`.
+    /// The record's `rank`, with its flags in the low bits. Only a `Value::String` uses `HAS_DEADLINE` and
+    /// `KEY_LEN`.
     header: u64,
     value: Value,
 }
@@ -65,13 +71,13 @@ enum Other {
     Page(Page),
 }
 
-/// What records are ordered by.
+/// The number by which records are ordered in the table.
 #[inline(always)]
 pub(super) fn rank(place: Place) -> u64 {
     u64::from(place.bucket) << 48 | u64::from(place.mark) << 16
 }
 
-/// The records of this rank are before it, and those of higher ranks are not.
+/// A bound that is above the headers of all records of this rank, and below those of higher ranks.
 #[inline(always)]
 pub(super) fn rank_end(rank: u64) -> u64 {
     rank | LOW_BITS
@@ -187,7 +193,7 @@ impl Record {
         let header = rank(Place { bucket: 0, mark }) | if other.is_long() { LONG } else { 0 };
         Record { header, value: Value::Other(Box::new((other, deadline, None))) }
     }
-    /// Fills a slot that has no record. It is before nothing.
+    /// The placeholder for a slot without a record. It sorts after every record.
     #[inline]
     pub(super) fn vacant() -> Record {
         Record { header: u64::MAX, value: Value::String(Box::default()) }
@@ -306,7 +312,7 @@ impl Record {
             Value::Other(other) => other.1 = deadline,
         }
     }
-    /// Whether `lines` is all its memory.
+    /// Whether the record is a string in a single allocation, so that `lines` covers it.
     #[inline(always)]
     pub(super) fn is_string(&self) -> bool {
         matches!(self.value, Value::String(_))
@@ -319,13 +325,14 @@ impl Record {
             Value::Other(other) => Lines::of(&**other),
         }
     }
-    /// Panics on a stub. [`Table::find`](super::Table::find) and `Table::load` return none.
+    /// Panics on a stub. [`Table::find`](super::Table::find) and `Table::load` never return one.
     #[inline]
     pub fn view(&self) -> View<'_> {
         assert!(!self.is_cold(), "the value was not loaded");
         self.raw_view()
     }
-    /// `None` for a stub. Its value has no references to large values, no pages, no timer and no fields that expire.
+    /// Returns `None` for a stub. The value behind a stub has no references to large values, no pages, no
+    /// timer and no fields that expire.
     #[inline]
     pub fn cached_view(&self) -> Option<View<'_>> {
         (!self.is_cold()).then(|| self.raw_view())
@@ -337,7 +344,8 @@ impl Record {
             Value::Other(other) => other.0.view(),
         }
     }
-    /// Whether it is a client's string without a reference to a large value. The table keeps fewer accounts of such a record.
+    /// Whether the record is a client's string without a reference to a large value. The table does less
+    /// bookkeeping for such a record.
     #[inline(always)]
     pub fn is_plain(&self) -> bool {
         let Value::String(bytes) = &self.value else { return false };
@@ -345,7 +353,7 @@ impl Record {
             && !is_hidden(self.key())
             && !is_reference(&bytes[Record::string_range(self.header, bytes)])
     }
-    /// Whether it cannot be seen at `now`: its deadline has passed, or those of all its fields have.
+    /// Whether the record is invisible at `now`: its deadline has passed, or those of all its fields have.
     #[inline]
     pub fn is_expired(&self, now: Stamp) -> bool {
         self.has_deadline_passed(now) || self.field_deadlines().is_some_and(|all| all.have_all_passed(now))
@@ -360,7 +368,7 @@ impl Record {
     pub fn field_deadlines(&self) -> Option<FieldDeadlines> {
         let Value::Other(other) = &self.value else { return None };
         match &other.0 {
-            // The hidden hash of an eventual group has another meta.
+            // The hidden hash of an eventually consistent group uses `meta` for something else.
             Other::Collection(key, collection) if collection.kind() == Type::Hash => {
                 FieldDeadlines::decode(&collection.meta).filter(|_| !is_hidden(key))
             }
@@ -376,7 +384,7 @@ impl Record {
     pub fn is_listed(&self, now: Stamp) -> bool {
         !self.is_expired(now) && !is_hidden(self.key())
     }
-    /// Logical bytes.
+    /// The record's logical size in bytes, excluding the pages of a collection.
     #[inline(always)]
     pub fn weight(&self) -> u64 {
         match &self.value {
@@ -423,13 +431,13 @@ impl Record {
     pub fn size(&self) -> u64 {
         match self.raw_view() {
             View::Collection(collection) => self.weight() + collection.page_bytes(),
-            // The record of its key counts it.
+            // A page is counted by the record of its collection's key.
             _ if self.is_page() => 0,
             _ => self.weight(),
         }
     }
 
-    /// At least the length of any string that a reply can take from it.
+    /// An upper bound of the length of any string that a reply can take from the record.
     #[inline]
     pub fn longest(&self) -> usize {
         let key_len = self.key().len();
@@ -442,7 +450,7 @@ impl Record {
         }
     }
 
-    /// Its `longest` and its `size`.
+    /// Returns `longest` and `size`.
     #[inline(always)]
     pub fn lengths(&self) -> (u64, u64) {
         match &self.value {
@@ -455,8 +463,9 @@ impl Record {
         (self.longest() as u64, self.size())
     }
 
-    /// Replaces its string if that changes no account: it has this key and a string of the same length that is no reference, has never had a
-    /// deadline, and has changed since it was last saved.
+    /// Overwrites the string in place if that needs no bookkeeping. The record must have this key and a
+    /// string of the same length that is not a reference. It must never have had a deadline, and must have
+    /// changed since it was last saved. Returns whether it was overwritten.
     #[inline(always)]
     pub(super) fn overwrite(&mut self, key: &[u8], value: &[u8]) -> bool {
         let Value::String(bytes) = &mut self.value else { return false };
@@ -472,7 +481,7 @@ impl Record {
         self.header = self.header & !HASHED | USED;
         true
     }
-    /// Makes it a string; returns the old record unless that was a string or a stub.
+    /// Makes the record a string. Returns the old record unless that was a string or a stub.
     #[inline(always)]
     pub fn set_string(&mut self, key: &[u8], value: &[u8], deadline: Stamp) -> Option<Record> {
         if let Value::String(bytes) = &mut self.value
@@ -489,7 +498,8 @@ impl Record {
         let old = std::mem::replace(self, Record::string(self.mark(), key, value, deadline));
         (!matches!(old.raw_view(), View::String(_))).then_some(old)
     }
-    /// The key with the string behind it, and the key's length. `None` if it is no string.
+    /// Returns a buffer with the key followed by the string, and the key's length. `None` if the record is
+    /// not a string.
     pub fn string_mut(&mut self) -> Option<(&mut Vec<u8>, usize)> {
         assert!(!self.is_cold(), "the value was not loaded");
         let deadline = self.deadline();

@@ -21,7 +21,8 @@ fn renewed(mut group: Group, [create, renewal, late]: [&str; 3]) -> Group {
 
 #[test]
 fn a_renewed_key_survives_a_replica_that_saw_it_expire() {
-    // How the key is made, what the stale replica does, a read, its reply after a renewal, and its reply without one.
+    // Each case has the command that creates the key, the stale replica's command, a read, its reply after a
+    // renewal, and its reply without one.
     let cases = [
         ["SET k v", "GET k", "GET k", "v", "nil"],
         ["SET k v", "EXPIRE k 1; PERSIST k", "GET k", "v", "nil"],

@@ -1,4 +1,5 @@
-//! Replicas join and leave.
+//! Tests replicas that join and leave an eventually consistent group. A *move* is one such change of its
+//! hosts.
 
 use super::*;
 use quorate_consensus::merging::Obstacle;
@@ -12,7 +13,8 @@ impl Group {
         hosts.replicas.extend(joining.iter().map(|id| (NodeId(*id), hosts.epoch as u32)));
     }
 
-    /// Gives a node the newest hosts, which may delete its replica or start one. A replica is deleted only once it has handed over.
+    /// Gives a node the newest membership, which may delete its replica or start one. A replica is deleted
+    /// only once it has handed over its writes.
     fn tell(&mut self, id: u8) {
         let own = |hosts: &Hosts| hosts.replicas.iter().copied().find(|(position, _)| position.0 == id);
         if let Some(node) = self.nodes.get_mut(&id).filter(|node| own(&node.hosts) != own(&self.hosts)) {
@@ -29,11 +31,11 @@ impl Group {
             self.start(id);
         }
     }
-    /// The nodes on the operator's side.
+    /// The nodes on the operator's side of a network split.
     fn reachable(&self) -> NodeSet {
         (1..8).filter(|id| self.sides[usize::from(*id)] == 0).map(NodeId).collect()
     }
-    /// Runs until they have all followed.
+    /// Runs until all reachable nodes have adopted the newest membership.
     fn tell_reachable(&mut self) {
         let have_followed = |_| {
             self.reachable().iter().for_each(|id| self.tell(id.0));
@@ -155,7 +157,7 @@ fn a_replica_that_was_removed_while_it_was_away_hands_over_its_writes() {
     assert_eq!(group.agreed("MGET new old gone kept count; SMEMBERS set"), "3 later nil nil 113 b");
 }
 
-/// Node 2 has collected the tombstones, and node 1 has not heard from it that it may.
+/// Node 2 has collected the tombstones, but node 1 has not yet learned that it may do so too.
 #[test]
 fn late_writes_have_one_result_although_only_some_replicas_have_collected_a_tombstone() {
     for receivers in [&[1][..], &[2], &[1, 2]] {

@@ -4,7 +4,8 @@ use super::*;
 
 #[test]
 fn concurrent_writes_merge_by_the_documented_rules() {
-    // What all have, what node 1 and later node 2 do during a partition, a read, and its reply afterwards.
+    // Each case has the initial write, the writes of node 1 and later node 2 during a network split, a read,
+    // and its reply afterwards.
     let cases = [
         ["SET k 0", "SET k a", "SET k b", "GET k", "b"],
         ["SET k 0", "SET k a", "DEL k", "GET k", "nil"],

@@ -1,4 +1,5 @@
-//! The stores of an eventual group, connected by their cores. The simulator covers whole nodes.
+//! Tests the stores of an eventually consistent group, connected by their protocol cores. The simulator
+//! covers whole nodes.
 
 mod expiry;
 mod members;
@@ -40,7 +41,7 @@ struct Node {
 
 struct Group {
     nodes: BTreeMap<u8, Node>,
-    /// The newest hosts. Only `tell` gives them to a node.
+    /// The newest membership. A node learns it only through `tell`.
     hosts: Hosts,
     /// Only nodes on the same side have a link.
     sides: [u8; 8],

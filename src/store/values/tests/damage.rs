@@ -1,4 +1,4 @@
-//! A store whose reads of the disk fail at any point, against one that has everything in memory.
+//! Compares a store whose disk reads fail at arbitrary points with one that has everything in memory.
 
 use super::*;
 use crate::tests::support::{ORIGIN, apply_batch, entry_after};
@@ -10,7 +10,8 @@ use quorate_resp::transaction::Ticket;
 use quorate_resp::{Op, batch};
 use std::borrow::BorrowMut;
 
-/// Beside `COMMANDS`. The text of the first script is new each time, and the second tries to catch the failure.
+/// Commands in addition to `COMMANDS`, whose reads cannot be prefetched. The text of the first script is new
+/// each time, and the second tries to catch the failure.
 const UNFORESEEN: &str = "EVAL redis.call('rpush','list','N')return(redis.call('lindex','list',N)) 0|\
     EVAL redis.call('incr','n')return{pcall(redis.call,'spop','set'),redis.pcall('get','sK')} 0|SCRIPT FLUSH|\
     SRANDMEMBER set 5|HPEXPIRE hash N FIELDS 2 N N|SUNIONSTORE union set tK|DEL copy|SETRANGE big N x|\

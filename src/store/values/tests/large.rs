@@ -1,4 +1,5 @@
-//! Commands on collections that are many times the cache.
+//! Tests the memory use of commands on collections that are many times larger than the cache. The *slack* is
+//! the amount by which the cache may exceed its limit.
 
 use super::*;
 use crate::Replies;

@@ -1,4 +1,4 @@
-//! A store without a cache against one that has everything in memory.
+//! Compares a store that keeps its long values on disk with one that has everything in memory.
 
 mod damage;
 mod large;
@@ -17,7 +17,7 @@ use std::sync::Mutex;
 struct Disk {
     segments: SortedMap<u32, Vec<u8>>,
     rows: SortedMap<u32, Vec<(Location, Row)>>,
-    /// After so many more reads, all fail.
+    /// After this many more reads, all reads fail.
     reads_left: Option<usize>,
 }
 
@@ -55,7 +55,7 @@ impl Files for Memory {
     }
 }
 
-/// Does for one store what a node does.
+/// Plays the node's role for one store.
 pub(crate) struct Host {
     pub store: Store,
     pub values: Arc<Values>,
@@ -115,7 +115,7 @@ impl Host {
         }
     }
 
-    /// Also returns the values that were prefetched, and those that blocked.
+    /// Returns the reply, and the numbers of prefetched and of blocking reads.
     fn ask(&mut self, line: &str) -> (String, [u64; 2]) {
         let counts = |it: &Counters| [it.cold_reads.get(), it.blocking_reads.get()];
         let (before, reads) = (counts(&self.values.counters), self.prefetch(line));
@@ -126,7 +126,7 @@ impl Host {
         (reply, [after[0] - before[0], after[1] - before[1]])
     }
 
-    /// `between` runs between its steps. Returns the length of its file.
+    /// Takes a checkpoint, and calls `between` between its steps. Returns the length of its file.
     fn take_snapshot(&mut self, mut between: impl FnMut(&mut Host)) -> usize {
         keyspace(&mut self.store).set_snapshot_purpose(SnapshotPurpose::Incremental);
         let id = self.store.begin_snapshot();
@@ -155,7 +155,7 @@ impl Host {
         Merge::new(self.chain.len()).read_at(&mut source, offset, usize::MAX).unwrap()
     }
 
-    /// What a restart finds.
+    /// The host as it would be after a restart.
     fn recovered(&self) -> Host {
         let Disk { segments, rows, .. } = &*lock(&self.disk.0);
         let disk = Disk { segments: segments.clone(), rows: rows.clone(), reads_left: None };

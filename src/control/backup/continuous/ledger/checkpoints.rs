@@ -1,4 +1,4 @@
-//! When a group needs a checkpoint, and what follows from objects that the destination has lost.
+//! Decides when a group needs a checkpoint, and handles objects that the destination has lost.
 
 use super::{Group, Ledger, Progress, TAKEOVER_MS};
 use crate::backup::continuous::objects::Checkpoint;
@@ -6,18 +6,20 @@ use crate::backup::continuous::objects::Checkpoint;
 /// A log that is larger than the state and than this causes a checkpoint, though at most once in `CHECKPOINT_PAUSE_MS`.
 const LOG_BYTES_MIN: u64 = 64 << 20;
 const CHECKPOINT_PAUSE_MS: u64 = 60_000;
-/// An eventual group has only checkpoints.
+/// The longest checkpoint interval of an eventual group, which has no shipped log.
 pub(in super::super) const EVENTUAL_CHECKPOINT_MS: u64 = 300_000;
 
 impl Ledger {
-    /// A full checkpoint is needed until its successor is as old as the retention time. So with a third of that time left to take the
-    /// successor, no needed object gets older than twice the retention time.
+    /// Whether a chain must be replaced by a new full checkpoint. A full checkpoint is needed until its
+    /// successor is as old as the retention time. So with a third of that time left to take the successor, no
+    /// needed object gets older than twice the retention time.
     fn is_expiring(&self, root_ms: u64, now: u64) -> bool {
         self.plan.retention_ms / 3 * 2 <= now.saturating_sub(root_ms)
     }
 
     fn has_changed(&self, group: &Group) -> bool {
-        // The replicas of an eventual group have slots of their own.
+        // Each replica of an eventual group numbers its own slots, so another node's checkpoint cannot be
+        // compared.
         let is_foreign = group.facts.is_eventual && group.progress.checkpoint_node != u64::from(self.me.0);
         is_foreign || group.facts.replica.iter().any(|it| it.applied.get() != group.progress.checkpoint_slot)
     }
@@ -54,7 +56,8 @@ impl Ledger {
         })
     }
 
-    /// Whether the next checkpoint of its group may be a delta on this one. Retention may delete any but the newest.
+    /// Whether the next checkpoint of its group may be a delta on `base`. Retention may delete any checkpoint
+    /// but the newest.
     pub fn may_build_on(&self, base: &Checkpoint, now: u64) -> bool {
         self.groups.get(&base.group).is_some_and(|Group { progress, facts, dropped_ms, left_ms, .. }| {
             let is_hosted = facts.replica.is_some() && dropped_ms.or(*left_ms).is_none();
@@ -126,7 +129,8 @@ impl Ledger {
             None if record.checkpoint_ms == 0 => {}
             None => progress.lost_ms = progress.lost_ms.max(record.checkpoint_ms + 1),
         }
-        // A restore needs the oldest checkpoint, and the first after a hole in the log. Any other is only a shortcut.
+        // A restore needs the oldest checkpoint, and the first after a hole in the log. Any other only
+        // shortens the replay.
         let hole = record.hole.max(record.lost_slot);
         let oldest = intact.iter().min_by_key(|it| it.timestamp_ms);
         let resuming = intact
@@ -142,7 +146,7 @@ impl Ledger {
         gaps.into_iter().for_each(|gap| self.found_gap(now, gap));
     }
 
-    /// A gap that has ended with a checkpoint which is `lost` now ends with the next.
+    /// Extends a gap that ended with the `lost` checkpoint to the next intact one.
     pub fn lost_checkpoint(&mut self, now: u64, lost: &Checkpoint, intact: &[Checkpoint]) {
         let has_ended_gap = self.gaps.iter().any(|[from, to]| (*from..=*to).contains(&lost.timestamp_ms));
         if let Some(next) = intact.iter().find(|it| has_ended_gap && lost.taken_ms < it.taken_ms) {
@@ -150,7 +154,8 @@ impl Ledger {
         }
     }
 
-    /// Takes a hole that a missing object has left in a group's log, from `from_ms` up to the slot `last`. `intact` is as above.
+    /// Records a hole that a missing object has left in a group's log, from `from_ms` up to the slot `last`.
+    /// `intact` lists the intact checkpoints, oldest first.
     pub fn lost_entries(&mut self, now: u64, id: u32, (from_ms, last): (u64, u64), intact: &[Checkpoint]) {
         let resumed_ms = intact.iter().find(|it| last <= it.slot).map(|it| it.timestamp_ms);
         if let Some(Group { progress, .. }) = self.groups.get_mut(&id) {

@@ -1,7 +1,9 @@
-//! [`Ledger`]: how far each group is shipped, and what this node does next. It does no I/O and reads no clock.
+//! [`Ledger`]: tracks how far each group is shipped, and decides what this node does next. It does no I/O and reads no clock.
 //!
-//! All members of a group keep its unshipped entries, and tell every node about it once a second (`report`). The one with the best rank
-//! ships (`rows`, `checkpoints`). Two may think so for a moment, which only costs space, because committed entries are equal everywhere.
+//! All members of a group keep its unshipped entries, and report their progress to every node once a second
+//! (`report`). The member with the highest *rank*, its fitness to ship, does the shipping (`rows`,
+//! `checkpoints`). Two members may briefly both do so. That only costs space, because committed entries are
+//! the same everywhere.
 
 mod checkpoints;
 mod progress;
@@ -20,7 +22,7 @@ use progress::FOREVER_MS;
 use quorate_core::base::{Arrange, GROUP_ONE, NodeId, NodeSet, SharedCounter, SortedMap};
 use quorate_replica::groups::unshipped::Unshipped;
 
-/// A node that is silent, or behind its peers, for this long leaves its groups to them.
+/// A node that is silent, or behind its peers, for this long leaves its groups to those peers.
 pub(super) const TAKEOVER_MS: u64 = 5000;
 /// How long the nodes keep reporting on a group that was dropped, or that has left them.
 const LINGER_MS: u64 = 60_000;
@@ -32,12 +34,13 @@ pub(super) struct Replica {
     pub entries: Unshipped,
     pub applied: SharedCounter,
     pub state_bytes: u64,
-    /// It is loaded, and not known to be wrong.
+    /// Whether the replica is loaded and not known to be wrong.
     pub is_sound: bool,
 }
 
 impl Replica {
-    /// It has acknowledged no later entry. Each entry up to this slot is recorded already, or never will be.
+    /// The last slot that the replica can have acknowledged. Each entry up to this slot is already recorded,
+    /// or never will be.
     fn last(&self) -> u64 {
         self.applied.get().max(self.entries.newest().0)
     }
@@ -46,12 +49,12 @@ impl Replica {
 /// An active group.
 #[derive(Clone, Default)]
 pub(super) struct Active {
-    /// During a move, the old ones and the new ones.
+    /// The members. During a move, these are both the old and the new ones.
     pub members: NodeSet,
     pub witnesses: NodeSet,
     pub is_moving: bool,
     pub is_eventual: bool,
-    /// It serves keys. Otherwise a resize is filling it, or has replaced it.
+    /// Whether the group serves keys. Otherwise a resize is filling it, or has replaced it.
     pub is_owner: bool,
     pub replica: Option<Replica>,
 }
@@ -60,7 +63,7 @@ pub(super) struct Active {
 #[derive(Clone, Copy, Default)]
 struct LastReport {
     at_ms: u64,
-    /// When its ledger was made, which tells one run of the node from the next.
+    /// When the node's ledger was created, which distinguishes its runs.
     begun_ms: u64,
     is_leaving: bool,
 }
@@ -71,7 +74,7 @@ struct Peer {
     rank: u8,
     applied: u64,
     sent_ms: u64,
-    /// When this run of the member was first heard.
+    /// When the first report from this run of the member arrived.
     since_ms: u64,
 }
 
@@ -80,22 +83,24 @@ struct Group {
     facts: Active,
     progress: Progress,
     peers: SortedMap<NodeId, Peer>,
-    /// When this node has first seen it, found it dropped, and found its own replica removed.
+    /// When this node first saw the group. `dropped_ms` and `left_ms` are when it found the group dropped and
+    /// its own replica removed.
     seen_ms: u64,
     dropped_ms: Option<u64>,
     left_ms: Option<u64>,
-    /// A time at which it did not exist yet; 0 if it is older than the ledger.
+    /// A time at which the group did not exist yet; 0 if it is older than the ledger.
     absent_ms: u64,
-    /// A slot that a peer had applied at that time, and this node has not yet.
+    /// Set while this node is behind: a slot that a peer has applied and this node has not, and since when.
     behind: Option<(u64, u64)>,
     /// Since when this node lacks the next entry to ship.
     lacking_ms: Option<u64>,
-    /// When the last read barrier began, and the last that has succeeded.
+    /// When the last read barrier began. `confirmed_ms` is when the last successful one began.
     barrier_ms: u64,
     confirmed_ms: SharedCounter,
-    /// A checkpoint's time with that of its full base.
+    /// The time of a checkpoint, and of the full checkpoint that begins its chain.
     root: (u64, u64),
-    /// The oldest checkpoint of this plan that the destination had while the record named none; 0 for none.
+    /// The time of the oldest checkpoint of this plan that the destination had while `progress` named none; 0
+    /// for none.
     unrecorded_ms: u64,
     /// When a checkpoint may be tried again.
     retry_ms: u64,
@@ -107,7 +112,8 @@ impl Group {
         self.facts.is_eventual || replica.last() <= slot || replica.entries.has(slot + 1)
     }
 
-    /// `facts` is `None` once it is dropped. Returns whether it still matters.
+    /// Updates the group's facts, which are `None` once it is dropped. Returns whether the ledger must keep
+    /// the group.
     fn observe(&mut self, now: u64, facts: Option<Active>) -> bool {
         match facts {
             Some(mut facts) => {
@@ -147,22 +153,23 @@ pub(super) struct Ledger {
     groups: SortedMap<u32, Group>,
     heard: SortedMap<NodeId, LastReport>,
     pub stretches: stretches::Stretches,
-    /// `groups` has every group that was created by then.
+    /// `groups` has every group that was created by this time.
     catalog_ms: u64,
     /// The last value of `restorable_ms`.
     claimed_ms: Option<u64>,
-    /// This node cannot use the destination.
+    /// Whether this node cannot use the destination.
     pub is_failing: bool,
-    /// Older checkpoints are to be renewed.
+    /// Checkpoints older than this time must be renewed.
     pub wanted_ms: u64,
-    /// The same for eventual groups only.
+    /// Like `wanted_ms`, for eventual groups only.
     pub states_wanted_ms: u64,
-    /// What was acknowledged by then is to be shipped at once.
+    /// Writes that were acknowledged by this time must be shipped immediately.
     pub flush_ms: u64,
-    /// This node has stopped to acknowledge writes then, or the plan has ended. It ships all that it has, whatever its rank.
+    /// When this node stopped acknowledging writes, or the plan ended. If set, the node ships everything that
+    /// it has, whatever its rank.
     pub leaving_ms: Option<u64>,
     pub gaps: Vec<[u64; 2]>,
-    /// Those that this node has found, until they are announced.
+    /// The gaps that this node has found and not yet announced.
     pub new_gaps: Vec<[u64; 2]>,
     /// The groups after which the next report and the next object begin.
     report_turn: u32,
@@ -223,17 +230,19 @@ impl Ledger {
         self.claimed_ms = self.restorable_ms();
     }
 
-    /// Whether this node speaks for all in alerts.
+    /// Whether this node raises the alerts for the cluster, because it has the lowest position of those that
+    /// report.
     pub fn is_first(&self) -> bool {
         self.heard.keys().all(|node| self.me < *node)
     }
 
-    /// Whether all nodes that go on have reported since then.
+    /// Whether all nodes that are not leaving have reported since `time`.
     pub fn has_heard_all_since(&self, time: u64) -> bool {
         self.heard.values().all(|heard| heard.is_leaving || time <= heard.at_ms)
     }
 
-    /// 0 if it cannot ship. To continue the log matters more than to reach the destination, which may come back.
+    /// This node's fitness to ship the group; 0 if it cannot. Being able to continue the log counts more than
+    /// reaching the destination, which may come back.
     fn rank(&self, group: &Group, now: u64) -> u8 {
         let is_current =
             group.left_ms.is_none() && group.behind.is_none_or(|(_, since)| now < since + TAKEOVER_MS);
@@ -243,7 +252,8 @@ impl Ledger {
         }
     }
 
-    /// Among equals, the node of the last checkpoint stays, because only that can make the next a delta.
+    /// Whether this node should ship the group. Among equal ranks, the node that took the last checkpoint
+    /// wins, because only it can make the next a delta.
     fn is_best(&self, id: u32, group: &Group, now: u64) -> bool {
         let members = group.facts.members;
         let has_reported = |node: NodeId| node == self.me || group.peers.contains_key(&node);
@@ -257,7 +267,7 @@ impl Ledger {
         has_listened && 0 < own.0 && group.peers.iter().all(|(node, peer)| order(*node, peer.rank) < own)
     }
 
-    /// The groups that are this node's to ship.
+    /// The groups that this node ships.
     fn shipped_here(&self, now: u64) -> impl Iterator<Item = (&u32, &Group)> {
         self.groups
             .iter()
@@ -273,7 +283,7 @@ impl Ledger {
         self.begun_ms + TAKEOVER_MS <= now
     }
 
-    /// The records of all groups that are not dropped, each with whether it is this node's to ship.
+    /// The progress of all groups that are not dropped, each with whether this node ships it.
     pub fn records(&self, now: u64) -> SortedMap<u32, (Progress, bool)> {
         let live = self.groups.iter().filter(|(_, group)| group.dropped_ms.is_none());
         live.map(|(id, group)| (*id, (group.progress, self.is_best(*id, group, now)))).collect()
@@ -283,7 +293,7 @@ impl Ledger {
         self.groups.range(after + 1..).chain(self.groups.range(..=after))
     }
 
-    /// Notes times that cannot be restored, as far as the plan promises them.
+    /// Records a span that cannot be restored, clipped to the time that the plan covers.
     pub fn found_gap(&mut self, now: u64, [from, to]: [u64; 2]) {
         let gap = [from.max(self.plan.since_ms).max(now.saturating_sub(self.plan.retention_ms)), to];
         if gap[0] < gap[1] && add_gap(&mut self.gaps, gap) {
@@ -291,7 +301,7 @@ impl Ledger {
         }
     }
 
-    /// Changes a group's record for an object that this node has written.
+    /// Updates a group's progress after this node has written an object.
     fn update(&mut self, now: u64, id: u32, change: impl FnOnce(&mut Progress)) {
         let Some(group) = self.groups.get_mut(&id) else { return };
         let (before, mut end_ms) = (group.progress, group.covered_ms());
@@ -306,11 +316,11 @@ impl Ledger {
         };
         let had_lost_entries = before.checkpoint_slot < before.lost_slot;
         if had_lost_entries {
-            // The comparison has opened the last gap.
+            // The comparison with the destination has opened the last gap.
             end_ms = self.gaps.last().map_or(end_ms, |[_, to]| end_ms.min(*to));
         }
         if end_ms == 0 && before.checkpoint_ms == 0 {
-            // All nodes may have crashed before they saved the record.
+            // All nodes may have crashed before they saved their progress.
             end_ms = group.unrecorded_ms;
         }
         let was_broken = had_lost_entries || progress.covered_slot < progress.hole;
@@ -324,7 +334,7 @@ impl Ledger {
         }
     }
 
-    /// A group of which the destination has lost objects that its newest state needs.
+    /// A group whose newest state needs objects that the destination has lost.
     pub fn damaged_group(&self) -> Option<u32> {
         let is_damaged = |group: &Group| group.dropped_ms.is_none() && group.progress.has_lost_objects();
         self.groups.iter().find(|(_, group)| is_damaged(group)).map(|(id, _)| *id)

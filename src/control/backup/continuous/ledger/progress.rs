@@ -1,30 +1,33 @@
-//! [`Progress`]: what the destination has of one group. The nodes merge each other's records, so every field only moves forward.
+//! [`Progress`]: how much of one group the destination has. The nodes merge each other's records, so every field only moves forward.
 
-/// The time up to which a dropped group is shipped, once its last entries are.
+/// The value of `through_ms` for a dropped group whose last entries are shipped.
 pub(super) const FOREVER_MS: u64 = 1 << 61;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(in super::super) struct Progress {
-    /// It has all entries after `hole` and up to `slot`, which are all that were acknowledged by `through_ms`.
+    /// The destination has all entries after `hole` and up to `slot`. These include all that were
+    /// acknowledged by `through_ms`.
     pub slot: u64,
     pub hole: u64,
     pub through_ms: u64,
     pub log_bytes: u64,
-    /// The newest checkpoint, with the time of its last entry, and with `log_bytes` as it was then.
+    /// When the newest checkpoint was taken. The next fields are its slot, the time of its last entry, its
+    /// node, and `log_bytes` at that time.
     pub checkpoint_ms: u64,
     pub checkpoint_slot: u64,
     pub checkpoint_timestamp_ms: u64,
     pub checkpoint_node: u64,
     pub checkpoint_log_bytes: u64,
-    /// Every time from `start_ms` to `covered_ms` can be restored. `slot` was `covered_slot` then.
+    /// Every time from `start_ms` to `covered_ms` can be restored. `covered_slot` is the value of `slot` at
+    /// `covered_ms`.
     pub start_ms: u64,
     pub covered_ms: u64,
     pub covered_slot: u64,
     /// The time of the state in the oldest checkpoint.
     pub oldest_ms: u64,
-    /// Of an eventual group, the newest time at which its state was that of the checkpoint.
+    /// For an eventual group, the newest time at which its state still equalled the checkpoint.
     pub state_ms: u64,
-    /// Objects are missing, so it needs a checkpoint of at least this time and this slot.
+    /// Set if objects are missing. The group then needs a checkpoint at or after this time and `lost_slot`.
     pub lost_ms: u64,
     pub lost_slot: u64,
 }
@@ -45,7 +48,7 @@ impl Progress {
         ]
     }
 
-    /// Those of its second part.
+    /// The fields of a report's second part.
     pub(super) fn more_fields(&mut self) -> [&mut u64; 7] {
         [
             &mut self.checkpoint_timestamp_ms,
@@ -77,7 +80,7 @@ impl Progress {
         let checkpoint = if order(self) < order(&other) { other } else { *self };
         *self = Progress {
             slot: newer.slot,
-            // Another member may have shipped what one had to leave out.
+            // Another member may have shipped the entries that one had to skip.
             hole: if newer.hole <= older.slot { older.hole.min(newer.hole) } else { newer.hole },
             through_ms: older.through_ms.max(newer.through_ms),
             log_bytes: older.log_bytes.max(newer.log_bytes),

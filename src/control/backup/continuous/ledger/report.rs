@@ -1,9 +1,10 @@
-//! The reports in which the nodes tell each other their records. `backup.progress` holds one too.
+//! The reports in which the nodes exchange their backup progress. The file `backup.progress` holds one too.
 //!
 //! ```text
 //! report   since u64 · gaps u8 · (from u64 · to u64)... · (group u32 · rank u8 · applied u64 · `Progress::fields`)...
 //!          · END · sent u64 · begun u64 · is leaving u8 · (`Progress::more_fields`)... · (node u8 · first u64 · last u64 · count u64)...
 //! ```
+//!
 //! Release 0.3.0 stops reading at `END`, and writes nothing from there on.
 
 use super::{GAPS_MAX, Group, LastReport, Ledger, Peer, Progress, Stretch, add_gap};
@@ -12,7 +13,7 @@ use quorate_core::base::NodeId;
 
 const END: [u8; 13] = [0xff; 13];
 const ROWS_PER_REPORT: usize = 110;
-/// Of the sender's newest stretches, and as many of all others in turn.
+/// A report has this many of the sender's newest stretches, and as many of all stretches in rotation.
 const STRETCHES_PER_REPORT: usize = 6;
 const _: () = assert!(
     9 + 16 * GAPS_MAX + END.len() + 17 + (13 + 16 * 8) * ROWS_PER_REPORT + 25 * 2 * STRETCHES_PER_REPORT
@@ -27,7 +28,7 @@ struct Row {
     progress: Progress,
 }
 
-/// The limit keeps sums of a peer's numbers from overflowing.
+/// Reads a number. The limit keeps sums of a peer's numbers from overflowing.
 fn number(bytes: &mut &[u8]) -> Option<u64> {
     bytes.try_get_u64_le().ok().filter(|number| *number < 1 << 62)
 }
@@ -49,7 +50,7 @@ fn take_rows(bytes: &mut &[u8]) -> Option<Vec<Row>> {
 }
 
 impl Ledger {
-    /// At most `count` reports, which continue with the groups after those of the last.
+    /// Builds at most `count` reports, continuing with the groups after those of the previous call.
     pub fn reports(&mut self, now: u64, count: usize) -> Vec<Vec<u8>> {
         let stretches = self.stretches.next_reported(self.me, STRETCHES_PER_REPORT);
         let hosted = self.in_turn(self.report_turn).filter(|(_, group)| group.facts.replica.is_some());
@@ -61,7 +62,7 @@ impl Ledger {
         reports
     }
 
-    /// One report of everything, for `hear` after a restart.
+    /// One report of everything, to be read by `hear` after a restart.
     pub fn save(&self, now: u64) -> Vec<u8> {
         self.report(now, &Vec::from_iter(&self.groups), &self.stretches.all())
     }
@@ -89,7 +90,7 @@ impl Ledger {
         out
     }
 
-    /// Takes a report as far as it is valid.
+    /// Processes a report up to its first invalid part.
     pub fn hear(&mut self, now: u64, from: NodeId, mut bytes: &[u8]) -> Option<()> {
         let bytes = &mut bytes;
         number(bytes).filter(|since| *since == self.plan.since_ms)?;
@@ -120,7 +121,7 @@ impl Ledger {
             fill([&mut stretch.first_ms, &mut stretch.last_ms, &mut stretch.count], bytes)?;
             self.stretches.merge(stretch);
         }
-        // What it has claimed before its restart holds while it replays its log.
+        // The restorable time that this node claimed before its restart still holds while it replays its log.
         if from == self.me {
             self.claimed_ms = self.restorable_until(now);
         }

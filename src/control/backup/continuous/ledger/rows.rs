@@ -1,8 +1,10 @@
-//! What goes into the next object of the log, and up to which time that is complete.
+//! Decides what goes into the next log object, and up to which time that is complete. An object has one *row*
+//! per group.
 //!
-//! Entries carry their times. For a group without new entries, a row must show that none was acknowledged elsewhere. A *read barrier*,
-//! which is a linearizable read, shows that, but it wakes an idle group. So while all members report, their applied slots serve instead.
-//! A member that restarts may have acknowledged more than it reports, so its reports count only after a barrier.
+//! Entries carry their times. For a group without new entries, a row must show that none was acknowledged
+//! elsewhere. A *read barrier*, which is a linearizable read, shows that, but it wakes an idle group. So
+//! while all members report, their applied slots are used instead. A member that restarts may have
+//! acknowledged more than it reports, so its reports count only after a barrier.
 
 use super::{FOREVER_MS, Group, Ledger, Progress, Replica, TAKEOVER_MS};
 use crate::backup::continuous::objects::Row;
@@ -15,21 +17,21 @@ const OBJECT_BYTES: usize = 8 << 20;
 /// A group gets a read barrier when nothing else shows that it was idle for this long.
 const UNCONFIRMED_MS_MAX: u64 = 3000;
 const BARRIER_RETRY_MS: u64 = 2000;
-/// A flush that takes longer goes on at the usual pace.
+/// A flush that takes longer than this continues at the usual pace.
 const FLUSH_MS_MAX: u64 = 10_000;
 
 /// The content of an object of the log.
 #[derive(Default)]
 pub(in super::super) struct Content {
     pub rows: Vec<(Row, Vec<Arc<Run>>)>,
-    /// More entries are waiting.
+    /// Whether more entries are waiting.
     pub is_full: bool,
-    /// It completes a flush or a dropped group.
+    /// Whether the object completes a flush or a dropped group.
     pub is_urgent: bool,
 }
 
 impl Ledger {
-    /// The time up to which no member has acknowledged an entry after `last`, by their reports.
+    /// The time up to which, according to their reports, no member has acknowledged an entry after `last`.
     fn reported_ms(&self, group: &Group, last: u64, now: u64) -> u64 {
         let confirmed_ms = group.confirmed_ms.get();
         let of = |node: NodeId| match group.peers.get(&node) {
@@ -42,7 +44,8 @@ impl Ledger {
         group.facts.members.without(group.facts.witnesses).iter().map(of).min().unwrap_or(0)
     }
 
-    /// A node that has drained can get no barrier any more. It relies on a majority that has reported since, or has left too.
+    /// Whether a majority has reported since `leaving_ms`, or is leaving too. A node that has drained relies
+    /// on this, because it can no longer get a barrier.
     fn has_last_reports(&self, group: &Group, leaving_ms: u64) -> bool {
         let has_reported = |node: &NodeId| {
             *node == self.me || self.heard.get(node).is_some_and(|it| it.is_leaving || leaving_ms <= it.at_ms)
@@ -50,7 +53,7 @@ impl Ledger {
         group.facts.members.len() < 2 * group.facts.members.iter().filter(has_reported).count()
     }
 
-    /// The time up to which the group has no entry after `last`, which is the last of this node's replica.
+    /// The time up to which the group has no entry after `last`, the last slot of this node's replica.
     fn idle_through(&self, group: &Group, last: u64, now: u64) -> u64 {
         if canary::on(Canary::BackupTrustsSilence) {
             return now;
@@ -66,7 +69,8 @@ impl Ledger {
         confirmed_ms.saturating_sub(1).max(left_ms.unwrap_or(0))
     }
 
-    /// At most `count` groups that need a read barrier. The caller sets each number to `now` when its barrier has succeeded.
+    /// At most `count` groups that need a read barrier. The caller sets each counter to `now` when its
+    /// barrier has succeeded.
     pub fn barriers(&mut self, now: u64, count: usize) -> Vec<(u32, SharedCounter)> {
         let wanted_ms = now.saturating_sub(UNCONFIRMED_MS_MAX).max(self.flush_ms);
         let is_needed = |group: &Group| {
@@ -99,7 +103,8 @@ impl Ledger {
         if self.leaving_ms.is_some() {
             return replica.is_sound && group.can_continue(replica);
         }
-        // A hole is for good, so a member that has left, or that is only starting, gets time to ship what this one lacks.
+        // A hole is permanent, so a member that has left, or that is only starting, gets time to ship what
+        // this node lacks.
         let has_waited = slot == 0 || group.lacking_ms.is_some_and(|since| since + TAKEOVER_MS <= now);
         let is_chosen =
             if group.dropped_ms.is_some() { replica.is_sound } else { self.is_best(id, group, now) };
@@ -165,7 +170,7 @@ impl Ledger {
         Content { is_full: space == 0, ..content }
     }
 
-    /// The destination has an object with these rows.
+    /// Records that an object with these rows was written to the destination.
     pub fn shipped(&mut self, now: u64, rows: &[Row]) {
         for row in rows {
             self.update(now, row.group, |known| {
@@ -182,7 +187,8 @@ impl Ledger {
         now < self.flush_ms + FLUSH_MS_MAX && self.restorable_ms() < Some(self.flush_ms)
     }
 
-    /// Whether another round would complete a group for this node that is leaving, or may once a leaving peer has shipped its entries.
+    /// While this node is leaving: whether another round would complete a group, now or once a leaving peer
+    /// has shipped its entries.
     pub fn has_more_to_close(&self, now: u64) -> bool {
         let is_leaving = |node: &NodeId| self.heard.get(node).is_some_and(|heard| heard.is_leaving);
         let can_complete = |group: &Group| {

@@ -1,4 +1,4 @@
-//! [`Stretches`]: which objects of the log the nodes have written, in a form that is small enough to exchange and to save.
+//! [`Stretches`]: a compact record of which log objects the nodes have written, small enough to exchange and to save. A *stretch* is a run of objects from one node.
 
 use quorate_core::base::{NodeId, SortedMap};
 
@@ -17,7 +17,7 @@ pub(in super::super) struct Stretch {
 #[derive(Default)]
 pub(in super::super) struct Stretches {
     by_time: SortedMap<(u64, u8), Stretch>,
-    /// The next report continues after this one.
+    /// The key at which the next report continues.
     turn: (u64, u8),
 }
 
@@ -37,12 +37,13 @@ impl Stretches {
         self.by_time.values().copied().collect()
     }
 
-    /// Retention may delete objects of these.
+    /// Forgets the stretches that begin before `time`, because retention may delete their objects.
     pub(super) fn forget_before(&mut self, time: u64) {
         while self.by_time.pop_first_if(|(first_ms, _), _| *first_ms < time).is_some() {}
     }
 
-    /// The newest of this node, and as many in turn, from which a new node learns the past.
+    /// The stretches for the next report: this node's newest `count`, and as many of all stretches in
+    /// rotation, from which a new node learns the past.
     pub(super) fn next_reported(&mut self, me: NodeId, count: usize) -> Vec<Stretch> {
         let later = self.by_time.range(self.turn..).map(|(_, it)| *it);
         let mut some = Vec::from_iter(later.take(count + 1));

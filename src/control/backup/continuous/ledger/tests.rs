@@ -29,7 +29,7 @@ struct World {
 }
 
 impl World {
-    /// The node has a snapshot of everything, and so no entries.
+    /// Starts a node with a snapshot of everything, and so without entries.
     fn start(&mut self, at: usize) {
         let plan = Plan { retention_ms: u64::MAX, checkpoint_ms: 60_000, ..Plan::default() };
         let replica = Replica {

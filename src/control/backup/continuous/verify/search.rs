@@ -1,5 +1,4 @@
-//! [`Search`]: finds a command in the entries of a log, whatever wraps it. Only a replay shows what a script calls, so for scripts it notes
-//! the slots that `control::offline::continuous::search_scripts` must replay.
+//! [`Search`]: finds a command in the entries of a log, even inside transactions and other wrappers. Only a replay shows what a script calls, so for scripts it notes the slots that `control::offline::continuous::search_scripts` must replay.
 
 use super::super::objects::Row;
 use super::{Failure, Found, Kind, Verified, failure};
@@ -11,9 +10,10 @@ use quorate_resp::coordination::{Message, Part, Verb, unnamed};
 use quorate_resp::{Op, database, table};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The newest commands that a search returns.
+/// The most commands that a search returns. It keeps the newest.
 pub(crate) const FOUND_MAX: usize = 1000;
-/// More than the store accepts. A client chooses the bytes, so the recursion needs a limit.
+/// The recursion limit, which is needed because a client chooses the bytes. It exceeds the nesting that the
+/// store accepts.
 const DEPTH_MAX: usize = 8;
 /// The store has dropped an upload long before it is idle for this long.
 const UPLOAD_IDLE_MS_MAX: u64 = 30_000;
@@ -26,16 +26,16 @@ type Upload = (u64, Vec<Vec<u8>>);
 #[derive(Debug)]
 pub(crate) struct Search {
     pub op: Op,
-    /// By the place, whether a script has called it, and the position within the entry.
+    /// The matches, keyed by place, whether a script called the command, and position within the entry.
     hits: BTreeMap<(Place, bool, usize), Option<String>>,
     /// By group, the first and last slots with a script in each row, and the time of the last.
     pub scripts: BTreeMap<u32, BTreeMap<u64, (u64, u64)>>,
-    /// By group and id.
+    /// The unfinished uploads, by group and id.
     uploads: BTreeMap<(u32, Vec<u8>), Upload>,
     eventual: BTreeSet<u32>,
 }
 
-/// What one entry has.
+/// The matches in one entry.
 #[derive(Default)]
 struct Seen {
     place: Place,
@@ -43,7 +43,7 @@ struct Seen {
     has_script: bool,
 }
 
-/// A key as it is listed.
+/// Formats a key for the list of matches.
 pub(crate) fn shown(key: &[u8]) -> String {
     database::split(key).0.escape_ascii().to_string()
 }
@@ -93,7 +93,7 @@ impl Search {
     /// Takes the first keys of the commands that an entry has, or that its scripts have called.
     pub fn record(&mut self, place: Place, is_called: bool, keys: Vec<Option<String>>) {
         self.hits.extend(keys.into_iter().enumerate().map(|(at, key)| ((place, is_called, at), key)));
-        // One more shows that the list is incomplete.
+        // One extra match is kept, to show that the list is incomplete.
         (FOUND_MAX + 1..self.hits.len()).for_each(|_| _ = self.hits.pop_first());
     }
 

@@ -1,7 +1,7 @@
 //! The plans that change the partitions of a class, or spread its replicas.
 
 use super::{Builder, Observed};
-use crate::members::balance::{heir, plan_replicas};
+use crate::members::balance::{choose_replacement, plan_replicas};
 use crate::members::resize::check_not_resizing;
 use crate::members::settings::{Setting, active_class};
 use crate::members::{ClassChange, Failure, Kind, Step, Trust, stages};
@@ -13,7 +13,7 @@ use quorate_replica::groups::capacity::Share;
 use quorate_replica::identity::members::plan::position_of;
 
 impl Builder<'_> {
-    /// `None` keeps a number, and 0 replicas put every partition on all nodes.
+    /// Plans a resize. `None` keeps the current number, and 0 replicas put every partition on all nodes.
     pub fn resize(
         &mut self,
         name: &str,
@@ -87,7 +87,8 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// The old groups stay until the new ones have all keys.
+    /// Checks that the nodes have space for a second copy of the class, because the old groups stay until the
+    /// new ones have all keys.
     fn check_capacity(&self, class: &Class, sizes: [Size; 2]) -> Result<(), Failure> {
         if let Some([bytes, share]) = self.observed.fullest_partition.filter(|[bytes, share]| share < bytes) {
             return Err(Failure::usage(format!(
@@ -118,7 +119,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Each node must have room for the replicas that the plan gives it.
+    /// Checks that each node has space for the replicas that the plan gives it.
     pub fn check_new_replicas(&self) -> Result<(), Failure> {
         let Observed { catalog, membership, capacity, .. } = self.observed;
         let holders = |catalog: &Catalog, set: &Class, nodes: &Membership| match set.first_group {
@@ -152,7 +153,8 @@ impl Builder<'_> {
         }
     }
 
-    /// One replica copies each group, and the others cannot check what it sends.
+    /// Records the nodes that are trusted to copy keys. One replica copies each group, and the others cannot
+    /// check what it sends.
     fn trust_copiers(&mut self, class: &Class, trusted: &[MemberId]) -> Result<(), Failure> {
         let position = |id: &MemberId| position_of(*id, &self.nodes).map_err(Failure::usage);
         let copiers: NodeSet = trusted.iter().map(position).collect::<Result<_, _>>()?;
@@ -200,12 +202,12 @@ impl Builder<'_> {
         }
     }
 
-    /// `None` if no resize is on its way to a size.
+    /// Returns the target size of the resize in progress, if there is one.
     fn size_in_progress(&self) -> Option<Size> {
         Some(self.catalog.size_of(&self.catalog.whole_of(self.catalog.resize()?.to.start)?))
     }
 
-    /// Finishes the resize in progress, or takes it back.
+    /// Finishes the resize in progress, or cancels it.
     pub fn end_resize(&mut self, finishes: bool) -> Result<(), Failure> {
         let Some(class) = self.catalog.resizing() else { return Ok(()) };
         // Only the command that has begun a restore has the backup.
@@ -236,7 +238,8 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// Hands the replicas of a node that leaves to others, so that each partition keeps its number. A `spare` takes those that it may.
+    /// Moves the replicas of a leaving node to other nodes, so that each partition keeps its number of
+    /// replicas. Skips the replicas that `spare` is allowed to take.
     pub(super) fn hand_over_replicas(
         &mut self,
         old: MemberId,
@@ -251,7 +254,7 @@ impl Builder<'_> {
         for set in catalog.active().filter(|set| catalog.is_spread(set)).filter(is_hosted) {
             check_not_resizing(&catalog)?;
             let title = catalog.title(set);
-            match heir(
+            match choose_replacement(
                 &self.catalog,
                 set,
                 old.position(),

@@ -56,7 +56,8 @@ impl Builder<'_> {
         Ok(())
     }
 
-    /// The old groups stay until the new ones serve.
+    /// Checks that the nodes have space for the backup as well, because the old groups stay until the new
+    /// ones serve.
     fn check_restore_capacity(&self, backup: &ClassBackup) -> Result<(), Failure> {
         let (contents, name) = (backup.summary().contents, backup.name());
         let holds = |set: &Class, node: NodeId| {

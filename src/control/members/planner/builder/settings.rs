@@ -60,7 +60,8 @@ impl Builder<'_> {
         self.set(Setting::EndRotation(new))
     }
 
-    /// Lists a native client's key, or removes it. Group 1 comes first, so that a revoked key loses its links at once.
+    /// Adds or removes a native client's key. Group 1 changes first, so that a client with a revoked key is
+    /// disconnected at once.
     pub(super) fn set_client(
         &mut self,
         edit: &Edit,

@@ -1,4 +1,4 @@
-//! Partitions answer as one store does.
+//! Checks that a class with partitions gives the same replies as a single store.
 
 use super::*;
 

@@ -3,7 +3,7 @@
 use super::*;
 use quorate_core::base::canary::Canary;
 
-/// Locks have a queue only in the second.
+/// Locks have a queue only at the second of these feature levels.
 const LEVELS: [u64; 2] = [level::MINIMUM, level::NEWEST];
 
 fn three(level: u64) -> (Cluster, [Client; 3]) {
@@ -12,7 +12,7 @@ fn three(level: u64) -> (Cluster, [Client; 3]) {
     (cluster, clients)
 }
 
-/// The scenario has this result, and another one with the canary.
+/// Checks that the scenario gives `expected`, and a different result when the canary (an injected bug) is on.
 pub(super) fn guards(canary: Canary, expected: &str, levels: &[u64], scenario: fn(u64) -> String) {
     for level in levels {
         assert_eq!(scenario(*level), expected, "without {canary:?} at level {level}");

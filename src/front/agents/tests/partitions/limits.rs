@@ -14,7 +14,8 @@ fn filled(level: u64) -> (Cluster, [Client; 2]) {
     (cluster, clients)
 }
 
-/// Whether the commands end in an error that says so, and leave everything as it was.
+/// Whether the commands fail with an error that says that they had no effect, and really leave everything as
+/// it was.
 fn has_no_effect(level: u64, commands: &str) -> bool {
     let (mut cluster, [client, other]) = filled(level);
     let before = cluster.ask(other, STATE);

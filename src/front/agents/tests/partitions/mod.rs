@@ -36,11 +36,11 @@ struct Cluster {
     now_ms: u64,
     /// The nodes and groups between which no batch passes.
     stalled: Vec<(usize, u32)>,
-    /// Those between which writes run, but fail with an unknown outcome.
+    /// The nodes and groups between which writes run, but fail with an unknown outcome.
     lossy: Vec<(usize, u32)>,
     /// The node whose front end and clock stand still.
     paused: Option<usize>,
-    /// The entries of all groups.
+    /// The number of log entries in all groups.
     entries: usize,
 }
 
@@ -217,7 +217,7 @@ impl Cluster {
         self.members[node].front_end.say(fd, &Vec::from_iter(commands.split("; ").flat_map(encode)));
     }
 
-    /// So many replies, if they have come, with a space for each line end.
+    /// Returns `count` replies, if they have arrived, with a space for each line end.
     fn poll(&mut self, (node, fd): Client, count: usize) -> Option<String> {
         let output = &mut self.members[node].front_end.driver.at(fd).output;
         let mut rest = &output[..];
@@ -246,7 +246,7 @@ impl Cluster {
     }
 }
 
-/// One partition and four, which must give the same replies.
+/// A cluster with one partition and one with four, which must give the same replies.
 struct Twins([(Cluster, Client); 2]);
 
 impl Twins {

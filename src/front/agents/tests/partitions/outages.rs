@@ -1,8 +1,8 @@
-//! Group 1, which has the key `b`, is unavailable.
+//! Tests transactions across partitions while group 1, which has the key `b`, is unavailable.
 
 use super::*;
 
-/// A wait for the partition, or for a lock that it keeps, would take at least 200.
+/// A wait for the partition, or for a lock that it keeps, would take at least 200 ms.
 const PROMPT_MS: u64 = 60;
 
 fn stall(cluster: &mut Cluster) {

@@ -1,4 +1,5 @@
-//! `CLIENT READMODE`, and which way a connection's reads take under each mode. The replica keeps the modes' guarantees.
+//! `CLIENT READMODE`, and whether a connection's reads go through the log under each mode. The replica
+//! enforces the modes' guarantees.
 
 use super::client::identity;
 use crate::arguments::Args;
@@ -17,7 +18,7 @@ pub(crate) fn answer(session: &mut Session, context: &mut SessionContext, args: 
         let mode = session.settings.read_mode.to_string();
         return session.reply(context, |out| out.bulk(mode.as_bytes()));
     };
-    // The second form is the one that the command returns.
+    // The mode and its bound may also come as one argument, which is the form that the command returns.
     match text(3).map_or_else(|| name.parse(), |bound| ReadMode::parse(&name, Some(&bound))) {
         Ok(mode) => {
             set(session, context, mode);
@@ -47,7 +48,8 @@ impl Session {
         op: Op,
         answered: u64,
     ) -> Result<(ReadMode, bool), Refusal> {
-        // Time passes with the log: where nothing is written, what is left of it would stand still.
+        // The store's time advances only with the log, so these reads go through it. Otherwise a remaining
+        // time would stand still while nothing is written.
         let is_logged = !op.is_read()
             || matches!(op, Op::Ttl | Op::Pttl | Op::Httl | Op::Hpttl | Op::Xpending | Op::Xinfo);
         // The replica keeps the order of reads only within a mode.

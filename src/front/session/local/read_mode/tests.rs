@@ -7,7 +7,7 @@ use crate::session::tests::Client;
 use quorate_core::wire::hop::Demand;
 use std::sync::Arc;
 
-/// Ends the turn, and names the way that each batch takes.
+/// Ends the turn, and describes the path that each batch takes.
 fn batches(client: &mut Client) -> Vec<String> {
     client.leave();
     let name = |request| match request {

@@ -8,12 +8,13 @@ use std::io;
 
 const PAGE_KEYS: &[u8] = b"2000";
 const VALUE_BYTES_SHOWN: usize = 120;
-/// One byte more is read, which shows whether a string goes on.
+/// The end index for `GETRANGE`. One byte more is read than shown, which reveals whether the string is
+/// longer.
 const LAST_BYTE_READ: &[u8] = b"120";
 /// Most commands return whole elements. A value is not read if its elements are larger than this on average.
 const ELEMENT_BYTES_MAX: u64 = 1 << 20;
 
-/// `None` is what the user may not ask for.
+/// A key with its type and size. A field is `None` if the user may not query it.
 struct Key<'a> {
     name: &'a [u8],
     kind: Option<Reply>,
@@ -37,7 +38,8 @@ impl Key<'_> {
     }
 }
 
-/// Any error fails the whole request, so that no key is left out or counted as empty.
+/// Reads the type and size of each key. Any error fails the whole request, so that no key is left out or
+/// counted as empty.
 fn measure<'a>(reader: &mut Reader, names: &[&'a [u8]]) -> io::Result<Vec<Key<'a>>> {
     let mut keys = Vec::new();
     // An unavailable group answers late, so the first error ends the request.
@@ -65,7 +67,8 @@ pub(super) fn scan(reader: &mut Reader, prefix: &str, cursor: &str) -> io::Resul
     Ok(json!({ "prefix": escape(&prefix), "cursor": escape(found.at(0).text()), "keys": keys }))
 }
 
-/// As in Redis, the type of a missing key is `none`, and `ttl_ms` is negative without a deadline. Null is what the user may not ask for.
+/// Describes keys in JSON. As in Redis, the type of a missing key is `none`, and `ttl_ms` is negative without
+/// a deadline. A field is null if the user may not query it.
 pub(super) fn describe(reader: &mut Reader, names: &[String]) -> io::Result<Vec<Value>> {
     let names = Vec::from_iter(names.iter().map(|name| unescape(name)));
     let keys = measure(reader, &Vec::from_iter(names.iter().map(Vec::as_slice)))?;
@@ -127,7 +130,7 @@ fn read_command<'a>(reader: &Reader, key: &Key<'a>, len: Option<u64>) -> Result<
 fn beginning(kind: &[u8], reply: &Reply, len: Option<u64>) -> String {
     let found = if matches!(kind, b"hash" | b"set") { reply.at(1) } else { reply };
     let elements = found.items().len() / if matches!(kind, b"hash" | b"zset") { 2 } else { 1 };
-    // Without its length, a collection may have more.
+    // If the length of a collection is unknown, assume that it has more elements.
     quote(found, len.map_or(length_command(kind).is_some(), |len| (elements as u64) < len))
 }
 

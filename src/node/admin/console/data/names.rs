@@ -7,7 +7,7 @@ pub(super) const NAME_BYTES_MAX: usize = 1024;
 const ESCAPES: [(u8, u8); 7] =
     [(b'\\', b'\\'), (b'"', b'"'), (b'\n', b'n'), (b'\r', b'r'), (b'\t', b't'), (7, b'a'), (8, b'b')];
 
-/// Without the quotes around it.
+/// Escapes bytes, without adding quotes around them.
 pub(super) fn escape(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len());
     for byte in bytes {
@@ -33,7 +33,7 @@ pub fn show(name: &[u8]) -> String {
     )
 }
 
-/// The inverse of `escape`. It also takes the quotes, and any character as it was typed.
+/// The inverse of `escape`. It also accepts surrounding quotes and unescaped characters.
 pub(super) fn unescape(text: &str) -> Vec<u8> {
     let unquoted = text.strip_prefix('"').and_then(|text| text.strip_suffix('"'));
     let (mut rest, mut bytes) = (unquoted.unwrap_or(text).as_bytes(), Vec::new());
@@ -53,7 +53,7 @@ pub(super) fn unescape(text: &str) -> Vec<u8> {
     bytes
 }
 
-/// A star at the end is taken for a pattern's, as the page shows prefixes.
+/// Like `unescape`, but ignores a trailing `*`, because the page shows prefixes with one.
 pub(super) fn unescape_prefix(text: &str) -> Vec<u8> {
     unescape(text.strip_suffix('*').unwrap_or(text))
 }

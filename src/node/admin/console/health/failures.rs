@@ -1,4 +1,4 @@
-//! The findings that make writes fail, each with its cause and its cure.
+//! Determines why writes fail. Each finding names a cause and a remedy.
 
 use super::symptoms::CANNOT_EVICT;
 use quorate_core::base::{GROUP_ONE, NodeId, NodeSet};
@@ -81,7 +81,7 @@ fn missing_quorums(directory: &Directory, reach: &Reach) -> Vec<Finding> {
     let (catalog, membership) = (&groups.catalog, &current.membership);
     let mut findings = Vec::new();
     for (set, tolerance) in catalog.active().zip(catalog.tolerances(membership, reach.nodes)) {
-        // The groups that a resize fills or has left take no writes of clients.
+        // The new groups of a resize, and the old ones after it, take no writes from clients.
         if tolerance.may_fail.is_some() || set.first_group != GROUP_ONE && !catalog.is_owner(set) {
             continue;
         }
@@ -109,7 +109,7 @@ fn missing_quorums(directory: &Directory, reach: &Reach) -> Vec<Finding> {
     findings
 }
 
-/// `nodes` have seen the symptom.
+/// Returns the message for a symptom that `nodes` have seen.
 fn describe(Symptom { cause, class, detail }: &Symptom, nodes: &BTreeSet<u32>) -> String {
     const FREE_DISK: &str = "add space, or delete keys and run `quorate ctl compact`";
     let nodes = name_nodes(nodes);

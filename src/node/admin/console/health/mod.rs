@@ -1,10 +1,12 @@
-//! Computes the verdict on health ([`Health`]). No other code decides whether a cluster is healthy.
+//! Computes the cluster's health verdict ([`Health`]). No other code decides whether a cluster is healthy.
 //!
-//! - `symptoms` finds the reasons for failing writes that a node sees itself. Peers get them with its summary.
-//! - `failures` turns the symptoms of all nodes, and who reaches whom, into findings.
-//! - `warnings` finds what needs attention although writes are served.
+//! - `symptoms` finds the reasons for failing writes that a node sees itself. Peers get them with its
+//!   summary.
+//! - `failures` turns the symptoms of all nodes, and their connectivity, into findings.
+//! - `warnings` finds problems that need attention although writes are served.
 //!
-//! The alerts use the same findings, but each node only its own symptoms. So they need no messages, and work without a quorum.
+//! The alerts use the same findings, but each node uses only its own symptoms for them. So they need no
+//! messages, and work without a quorum.
 
 mod failures;
 mod symptoms;
@@ -27,7 +29,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Longer than a failed write stays in the verdict, so that an election raises no alert.
 const ALERT_AFTER: Duration = Duration::from_secs(15);
 
-/// What the members have said of themselves.
+/// The status that the members have reported about themselves.
 pub(super) struct Reports<'a> {
     pub members: &'a [MemberView],
     pub usage: &'a Usage,
@@ -60,7 +62,7 @@ pub(in crate::admin) async fn watch_health(context: Rc<Context>) {
         for finding in &failing {
             let key = (finding.cause, finding.class.clone());
             let (since, is_raised) = before.get(&key).copied().unwrap_or((env::now(), false));
-            // Every node of a side sees a missing quorum, and one alert is enough.
+            // Every node on one side of a network split sees the missing quorum, and one alert is enough.
             let is_responsible = finding.cause != Some(Cause::NoQuorum) || reach.ids.first() == Some(&me);
             let is_due = !is_raised && is_responsible && ALERT_AFTER <= env::since(since);
             due.extend(is_due.then(|| finding.clone()));

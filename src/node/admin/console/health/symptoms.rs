@@ -9,7 +9,7 @@ use quorate_replica::sync::env;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// The worst ones are kept, so that a summary fits a message.
+/// The most symptoms that a node reports, so that its summary fits into a message. The worst ones are kept.
 const SYMPTOMS_MAX: usize = 16;
 /// A shorter time without a leader is an ordinary election.
 const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
@@ -111,7 +111,8 @@ fn of_clients(
     symptoms
 }
 
-/// Clients may have given up. So without a sign of a cure, a cause that does not end by itself counts for longer.
+/// Whether a failure of this age still counts. Clients may have stopped trying. So a cause that does not end
+/// by itself counts for longer, unless there is a sign that it was fixed.
 fn is_current(cause: Cause, age: Duration, is_cured: bool) -> bool {
     age < match cause {
         _ if is_cured => FAILURE_LASTS,

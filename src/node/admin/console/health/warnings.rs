@@ -1,4 +1,4 @@
-//! What needs attention although writes may be served, the most urgent first.
+//! Finds the problems that need attention although writes may be served, the most urgent first.
 
 use super::{Reach, Reports};
 use crate::admin::console::collect::id_of;
@@ -50,7 +50,7 @@ fn of_safety(status: &Status, directory: &Directory, members: &[MemberView]) -> 
     let current = directory.membership().latest();
     let proven = redundancy::proven_faulty(status, directory);
     let proven = BTreeSet::from_iter(proven.iter().map(|node| id_of(&current.membership, node)));
-    let finders = those(members, |member| member.summary.as_ref().is_some_and(|it| 0 < it.violations));
+    let finders = name_members(members, |member| member.summary.as_ref().is_some_and(|it| 0 < it.violations));
     let violation = finders.map(|nodes| {
         format!("a safety violation was found by {nodes}; see consistency_violation in the log")
     });
@@ -67,7 +67,7 @@ fn of_network(status: &Status, directory: &Directory, reach: &Reach, members: &[
     let (current, report) = (directory.membership().latest(), directory.detection().report());
     let id = |node: u8| id_of(&current.membership, NodeId(node));
     let mut warnings = Vec::new();
-    if let Some(nodes) = those(members, |member| !reach.ids.contains(&member.id)) {
+    if let Some(nodes) = name_members(members, |member| !reach.ids.contains(&member.id)) {
         warnings.push(format!("{nodes} cannot be reached; start what is down, or repair the network"));
     }
     if let Some(view) =
@@ -84,7 +84,9 @@ fn of_network(status: &Status, directory: &Directory, reach: &Reach, members: &[
         let ([a, b], why) = (link.nodes.map(id), &link.suspicion.explanation);
         warnings.push(format!("the link between nodes {a} and {b} is suspected: {why}; check the network"));
     }
-    if let Some(nodes) = those(members, |member| reach.ids.contains(&member.id) && member.summary.is_none()) {
+    if let Some(nodes) =
+        name_members(members, |member| reach.ids.contains(&member.id) && member.summary.is_none())
+    {
         warnings.push(format!(
             "no report has come from {nodes}, so its clients may fail unseen; check its load and its log"
         ));
@@ -105,8 +107,8 @@ async fn of_healing(access: &GroupAccess) -> Vec<String> {
     isolated.chain(spares).chain(drained).collect()
 }
 
-/// Names the members that are wanted, if there are any.
-fn those(members: &[MemberView], is_wanted: impl Fn(&MemberView) -> bool) -> Option<String> {
+/// Names the members that match `is_wanted`, if there are any.
+fn name_members(members: &[MemberView], is_wanted: impl Fn(&MemberView) -> bool) -> Option<String> {
     let ids = BTreeSet::from_iter(members.iter().filter(|member| is_wanted(member)).map(|member| member.id));
     (!ids.is_empty()).then(|| name_nodes(&ids))
 }

@@ -1,4 +1,5 @@
-//! Runs a [`Procedure`] on the admin thread.
+//! Runs a [`Procedure`], which is a sequence of calls to groups that reads or changes the catalog, on the
+//! admin thread.
 
 use super::{error, refusal};
 use bytes::Bytes;
@@ -48,7 +49,7 @@ pub(super) async fn commit_signed_move(access: &GroupAccess) -> Result<(), Respo
     Ok(())
 }
 
-/// Brings this node to a committed catalog, and returns its newest.
+/// Updates this node to a committed catalog, and returns the newest catalog that the node has.
 pub(super) async fn adopt(access: &GroupAccess, committed: Catalog) -> Result<Arc<Catalog>, Response> {
     let version = committed.version;
     if committed.signature.is_some() || access.directory.is_witness() {
@@ -85,7 +86,8 @@ pub(super) async fn probe(
     drive(access, Procedure::probe(&catalog.whole(class), catalog)).await.map(drop)
 }
 
-/// Puts the policy of a zero-trust cluster into the logs of a class. A crash-tolerant one needs it only after a switch, which repeats this.
+/// Writes the policy of a zero-trust cluster into the logs of a class. A crash-tolerant class needs it only
+/// after a protocol switch, which repeats this step.
 pub(super) async fn hand_out_policy(
     access: &GroupAccess,
     class: &Class,
@@ -101,15 +103,18 @@ pub(super) async fn hand_out_policy(
     }
 }
 
-/// A faulty leader of a crash-tolerant group 1 can report any catalog. The operator must not be led to sign its successor.
+/// Checks a reported catalog against the known one. A faulty leader of a crash-tolerant group 1 can report
+/// any catalog, and the operator must not be tricked into signing its successor.
 fn verify(access: &GroupAccess, known: &Catalog, reported: &Catalog) -> Result<(), Response> {
     // A version that was signed and never committed can put this node ahead by one.
     let is_far_behind = reported.version.saturating_add(1) < known.version;
-    // From there the operator could be led to abort the creation of a class that already holds data.
+    // With such a catalog, the operator could be tricked into aborting the creation of a class that already
+    // holds data.
     let hides_a_class = known.signature.is_some()
         && reported.version <= known.version
         && known.active().any(|class| reported.class_of(class.first_group).is_none());
-    // Or to sign a second membership for an epoch that some groups have entered.
+    // With such a catalog, the operator could be tricked into signing a second membership for an epoch that
+    // some groups have entered.
     let hides_a_move = reported.version < known.version && known.has_signed_move();
     let is_stale = is_far_behind || hides_a_class || hides_a_move;
     let is_forged = 0 < reported.version

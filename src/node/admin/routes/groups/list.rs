@@ -16,7 +16,7 @@ struct List<'a> {
     groups: Vec<Row<'a>>,
 }
 
-/// The numbers from `keys` on are null unless this node has a replica.
+/// One group. The counters from `keys` on are null unless this node has a replica.
 #[derive(Serialize)]
 struct Row<'a> {
     name: &'a str,
@@ -90,7 +90,8 @@ pub(super) fn list(directory: &Directory, request: &Request) -> Answer {
     Ok(Response { status: 200, content_type: "application/json", body })
 }
 
-/// `GET /catalog/switch?group=NAME&set=ID`: the era of a replica set, and how many of its groups this node runs in that era.
+/// `GET /catalog/switch?group=NAME&set=ID`: the era of a replica set (its number of protocol switches), and
+/// how many of its groups this node runs in that era.
 pub(super) fn switched(directory: &Directory, request: &Request) -> Answer {
     let (groups, name) = (directory.latest(), request.parameter("group").unwrap_or_default());
     let set = request.parameter("set").and_then(|id| groups.catalog.class_of(GroupId(id.parse().ok()?)));

@@ -30,7 +30,7 @@ use quorate_runtime::http::message::{Method, Request, Response};
 use quorate_store::routing::ProcedureError;
 use std::sync::Arc;
 
-/// A response, or the one that says why there is none.
+/// The response on success, or the error response.
 type Answer = Result<Response, Response>;
 
 pub(in crate::admin) async fn answer(context: &Context, request: &Request) -> Response {
@@ -115,7 +115,7 @@ fn cluster(access: &GroupAccess) -> Cluster {
     let keys = current.membership.members.iter().map(|member| (member.id, member.signing_key));
     let keys = keys
         .chain(current.membership.members.iter().filter_map(|member| member.key.identity_entry(member.id)));
-    // Nodes compare this setting when they connect only if the default class is Byzantine-tolerant.
+    // Nodes check that their `maxmemory` agrees only if the default class is Byzantine-tolerant.
     let may_differ = !config.group.protocol.capabilities().is_byzantine();
     let level = access.directory.latest().all[&GROUP_ONE].store.level.get();
     let clients = &current.membership.clients;
@@ -128,14 +128,14 @@ fn cluster(access: &GroupAccess) -> Cluster {
     }
 }
 
-/// The members of group 1, which are read after the catalog had `version`.
+/// Returns the members of group 1. The caller must have seen the catalog at `version` before.
 fn nodes(access: &GroupAccess, version: u64) -> Nodes {
     let membership = &access.directory.membership().latest().membership;
     let ids = membership.nodes().iter().map(|position| membership.id_at(position)).collect();
     Nodes { version, ids, voters: membership.voters().without(membership.witnesses) }
 }
 
-/// The witness of group 1, once it votes.
+/// The witnesses of group 1 that are voters already.
 fn witnesses(access: &GroupAccess) -> NodeSet {
     let membership = &access.directory.membership().latest().membership;
     membership.witnesses.and(membership.voters())

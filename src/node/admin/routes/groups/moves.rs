@@ -1,4 +1,4 @@
-//! `POST /catalog/move`: one round of a move, for a bounded list of groups.
+//! `POST /catalog/move`: advances the membership changes of a bounded list of groups by one round.
 
 use super::{Answer, error};
 use quorate_core::base::hex::{from_hex, to_hex};
@@ -20,13 +20,15 @@ const GROUPS_MAX: usize = 256;
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Body {
-    /// The digest of the catalog whose targets are meant. A version that lost its compare-and-set can have the winner's number.
+    /// The digest of the catalog that has the target memberships. Its version would be ambiguous, because a
+    /// catalog that lost its compare-and-set can have the same version as the winner.
     catalog: String,
     /// Each group's id, and the operator's signature of its reconfiguration request.
     groups: Vec<(u32, Option<String>)>,
 }
 
-/// Answers with the groups that have reached their target here (`done`), and what others wait for (`notes`).
+/// Replies with the groups that have reached their target membership on this node (`done`), and with what the
+/// other groups wait for (`notes`).
 pub(super) async fn advance(context: &Context, access: &GroupAccess, body: &[u8]) -> Answer {
     let invalid = |why: String| error(400, format!("the body is invalid: {why}; use `quorate ctl members`"));
     let Body { catalog, mut groups } =

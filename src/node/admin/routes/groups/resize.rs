@@ -1,6 +1,9 @@
-//! `POST /catalog/resize`: a node's part in a resize. The body is the committed catalog, and the answer a [`Report`].
+//! `POST /catalog/resize`: one node's share of a resize. The body is the committed catalog, and the answer is
+//! a [`Report`].
 //!
-//! `?fence=ID` gives the class with that group its fences. `?copy=ID,...` begins to copy these groups from this node's replicas.
+//! `?fence=ID` installs the fences of the class that has this group. A *fence* makes a group refuse keys that
+//! it does not own. `?copy=ID,...` begins to copy the keys of these groups from this node's replicas to the
+//! new groups, in batches called *pieces*.
 
 use super::drive;
 use super::drive::send;
@@ -23,11 +26,11 @@ use std::sync::mpsc::TryRecvError;
 use std::time::Duration;
 
 const PIECE_BYTES: usize = 256 << 10;
-/// The pieces in flight, of all copies that one request begins. Each has at least one.
+/// The number of pieces in flight, shared by all copies that one request begins. Each copy gets at least one.
 const WINDOW: usize = 8;
 const POLL_PAUSE: Duration = Duration::from_millis(2);
 pub(super) const CALL_WAIT: Duration = Duration::from_secs(30);
-/// How long a new group may take no piece.
+/// How long a copy may make no progress before it fails.
 const STALL_MAX: Duration = Duration::from_secs(30);
 
 pub(super) async fn answer(access: &GroupAccess, request: &Request) -> Answer {
@@ -66,7 +69,7 @@ pub(super) async fn answer(access: &GroupAccess, request: &Request) -> Answer {
     Ok(Response::json(200, &serde_json::json!(Report { node, has_paused, copies })))
 }
 
-/// Gives these groups the fences that they have in the catalog.
+/// Installs the fences that the catalog prescribes for these groups.
 pub(super) async fn fence(
     access: &GroupAccess,
     ids: Range<u32>,
@@ -82,7 +85,7 @@ pub(super) fn piece_bytes(directory: &Directory) -> usize {
     PIECE_BYTES.min(directory.sizes().body_max / 2)
 }
 
-/// Carries the pieces of one replica to the new groups.
+/// Copies the keys of one replica to the new groups, piece by piece.
 struct Pump {
     access: GroupAccess,
     group: Arc<Group>,
@@ -121,7 +124,8 @@ impl Pump {
             stream: u64::from_le_bytes(*marker.0.first_chunk().expect("it has 32 bytes")),
             piece_bytes: piece_bytes(directory),
         };
-        // The marker shows that the replica is past the freeze of any earlier attempt.
+        // The copy starts at a marker in the log, which ensures that the replica is past the freeze of any
+        // earlier attempt.
         let steps = self.group.store.captures.arm_copy(marker.hash(), order);
         let call = Call { group: self.group.id, batch: marker.batch(), is_write: true };
         send(self.access.caller.clone(), call, CALL_WAIT)

@@ -1,11 +1,12 @@
-//! A node's part in replacing a class with a backup. The phases are those of a resize, and `resize` serves their other steps.
+//! One node's share of replacing a class with a backup. The phases are those of a resize, and `resize` serves
+//! their other steps.
 //!
 //! | `POST` | body | answer |
 //! |---|---|---|
-//! | `/catalog/restore` | | this node's position, time and size of a piece |
-//! | `/catalog/restore?group=ID` | a batch for a new group | once that group has applied it |
-//! | `/catalog/restore?complete=ID` | | whether that new group has all keys, and for an eventual one how many other members do |
-//! | `/catalog/restore/switch` | | once a frozen restore has switched |
+//! | `/catalog/restore` | | this node's position, its time, and the size limit of a batch |
+//! | `/catalog/restore?group=ID` | a batch for a new group | sent once that group has applied the batch |
+//! | `/catalog/restore?complete=ID` | | whether that new group has all keys, and for an eventual group how many other members do |
+//! | `/catalog/restore/switch` | | sent once a frozen restore has switched to the new groups |
 
 use super::drive;
 use super::drive::send;
@@ -43,7 +44,8 @@ pub(super) async fn answer(access: &GroupAccess, request: &Request) -> Answer {
     Ok(Response::json(200, &answer))
 }
 
-/// A group that a restore is filling, and whether it is eventual.
+/// Parses the id of a group that a restore is filling, and returns whether the group is eventually
+/// consistent.
 fn new_group(access: &GroupAccess, id: &str) -> Result<(GroupId, bool), Response> {
     let catalog = &access.directory.latest().catalog;
     let resize = catalog.resize().filter(|it| it.restore.is_some() && it.phase == Phase::Copying);
@@ -82,7 +84,8 @@ async fn apply(
     }
 }
 
-/// It publishes only what the operator has decided, and signed where that is needed.
+/// Switches a frozen restore to the new groups. Publishes only the catalog that the operator has decided on,
+/// and has signed if a signature is needed.
 pub(super) async fn switch(access: &GroupAccess) -> Answer {
     let catalog = drive::run(access, Procedure::read(super::genesis(access))).await?.catalog;
     if let Some((next, resize)) = catalog.switch_of_restore().zip(catalog.resize()) {

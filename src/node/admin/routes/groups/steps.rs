@@ -25,7 +25,7 @@ struct Prepare {
     scan: bool,
 }
 
-/// `GET /catalog`: the committed catalog, and what a new class takes from the cluster.
+/// `GET /catalog`: the committed catalog, and the nodes, keys and settings that a new class would get.
 pub(super) async fn read(access: &GroupAccess) -> Answer {
     super::check_served(access)?;
     drive::commit_signed_move(access).await?;

@@ -1,4 +1,4 @@
-//! One eventual group under frequent faults.
+//! Tests of one eventual group under frequent faults.
 
 #[cfg(test)]
 mod tests;
@@ -19,12 +19,12 @@ const OPERATIONS: usize = 192;
 /// The logical size of a store without keys: one hidden record with the version vector.
 const EMPTY_BYTES_MAX: u64 = 256;
 
-/// What happened in a run.
+/// The statistics of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Outcome {
     /// The updates that the running nodes have merged without a repair.
     pub updates: u64,
-    /// Their repairs.
+    /// The repairs that the running nodes have performed.
     pub repairs: u64,
 }
 
@@ -54,7 +54,8 @@ pub fn run(seed: u64) -> Outcome {
     }
 }
 
-/// Node 1 loses its replica again and again, while the others write and delete. Returns how often it began anew.
+/// Node 1 repeatedly loses its replica while the others write and delete. Returns how often it rebuilt the
+/// replica.
 #[cfg(test)]
 fn rebuild(seed: u64) -> usize {
     let prng = &mut Prng::from_seed(seed);
@@ -81,7 +82,7 @@ fn rebuild(seed: u64) -> usize {
     count
 }
 
-/// The runs of the gate, which find each canary of the eventual class.
+/// The runs for the test gate. They detect each canary of the eventual class.
 pub fn runs() {
     let outcomes: Vec<Outcome> = (0..12).map(run).collect();
     assert!(outcomes.iter().any(|outcome| 0 < outcome.repairs && 0 < outcome.updates), "{outcomes:?}");
@@ -108,7 +109,7 @@ fn converge(world: &mut World) {
     world.converge(GROUP, &Vec::from_iter(0..world.nodes.len()));
 }
 
-/// Nothing may be left of deleted keys.
+/// Checks that deleted keys leave nothing behind.
 fn check_flush(world: &mut World) {
     world.eventual = Default::default();
     call(world, 0, "FLUSHALL");

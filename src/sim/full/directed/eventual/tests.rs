@@ -1,4 +1,4 @@
-//! Each property of the eventual class can fail.
+//! Tests that the check of each property of the eventual class can fail.
 
 use super::*;
 use crate::violation::violates;
@@ -62,7 +62,7 @@ fn a_repair_ends_although_a_round_trip_brings_more_writes_than_an_answer_holds()
 }
 
 #[test]
-fn a_replica_that_loses_its_snapshots_begins_anew_and_all_converge() {
+fn a_replica_that_loses_its_snapshots_is_rebuilt_and_all_converge() {
     let seeds = std::env::var("QUORATE_EVENTUAL_SEEDS").map_or(6, |text| text.parse().expect("a number"));
     let counts = Vec::from_iter((0..seeds).map(|seed| {
         crate::violation::catch(|| rebuild(seed))

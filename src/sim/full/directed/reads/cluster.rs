@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// The drift bound that the nodes are configured with. It is large, so that drift matters within one election timeout.
 const DRIFT_PERCENT: u8 = 40;
-/// The slowest clock that keeps that bound, in percent of the world's rate.
+/// The slowest clock rate within that bound, in percent of simulated time.
 pub(super) const SLOWEST: u64 = 100 - DRIFT_PERCENT as u64;
 /// Clients send a round of requests this often, in milliseconds.
 const LOAD_EVERY: u64 = 10;
@@ -29,7 +29,7 @@ impl Cluster {
         let mut swarm = crate::full::directed::swarm(size, other.into_iter().collect());
         (swarm.protocol, swarm.delay_us, swarm.raft.snapshot_threshold) = (protocol, 2000, 10_000);
         swarm.configure = |config| {
-            // A narrow range lets the next leader appear as early as the promises allow.
+            // A narrow range lets the next leader appear as early as the lease promises allow.
             config.raft.election_max = Duration::from_millis(180);
             config.group.clock_drift_percent = DRIFT_PERCENT;
         };
@@ -39,7 +39,7 @@ impl Cluster {
         Cluster { world, modes: Vec::new(), writes: false }
     }
 
-    /// Lets this many milliseconds pass.
+    /// Runs for `millis` milliseconds.
     pub fn run(&mut self, millis: u64) {
         for _ in 0..millis {
             self.world.run_for(1);
@@ -74,7 +74,7 @@ impl Cluster {
             .collect()
     }
 
-    /// Sets a link's delay in milliseconds. `None` loses everything, also what is under way.
+    /// Sets a link's delay in milliseconds. `None` drops all messages, including those in flight.
     pub fn delay(&mut self, from: usize, to: usize, millis: Option<u64>) {
         self.world.messages.delays.insert((from, to), millis);
     }
@@ -88,7 +88,7 @@ impl Cluster {
         self.world.crash(node, false);
         self.world.start(node);
     }
-    /// Sets the rate of a node's monotonic clock, in percent of the world's.
+    /// Sets the rate of a node's monotonic clock, in percent of simulated time.
     pub fn set_rate(&mut self, index: usize, percent: u64) {
         let (node, now) = (&mut self.world.nodes[index], self.world.now);
         (node.offset, node.rate) = (node.local(now).0.saturating_sub(now / 100 * percent), 10 * percent);

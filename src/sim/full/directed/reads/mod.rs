@@ -21,7 +21,7 @@ fn bounded(millis: u64) -> ReadMode {
     ReadMode::Bounded(Duration::from_millis(millis))
 }
 
-/// Three nodes under load, and the leader, which holds a lease. The other two are returned after it.
+/// Three nodes under load, whose leader holds a lease. Returns the cluster and its nodes, the leader first.
 fn leased(seed: u64) -> (Cluster, [usize; 3]) {
     lease(Cluster::new(ProtocolName::Raft, 3, seed, false))
 }
@@ -34,7 +34,7 @@ fn lease(mut cluster: Cluster) -> (Cluster, [usize; 3]) {
     (cluster, [leader, (leader + 1) % 3, (leader + 2) % 3])
 }
 
-/// Runs on, and asserts that another node has served reads as the leader.
+/// Continues the run and asserts that another node has served reads as the leader.
 fn replace(cluster: &mut Cluster, old: usize) {
     cluster.run(900);
     let new = cluster.leaders().into_iter().find(|leader| *leader != old).expect("another node leads");
@@ -52,7 +52,7 @@ pub fn a_slow_leader_is_cut_off() {
     }
 }
 
-/// The last promises reach the leader when most of their time has passed.
+/// The last lease promises reach the leader when they have almost expired.
 pub fn promises_arrive_late() {
     for seed in 0..3 {
         let (mut cluster, [leader, a, b]) = leased(seed);
@@ -66,7 +66,8 @@ pub fn promises_arrive_late() {
     }
 }
 
-/// `TimeoutNow` arrives after the leader has given the transfer up, and the leader does not hear of the election.
+/// `TimeoutNow` arrives after the leader has abandoned the transfer, and the leader does not hear of the
+/// election.
 pub fn a_transfer_takes_effect_late() {
     let (mut cluster, [leader, a, b]) = leased(0);
     cluster.world.messages.holds =
@@ -83,7 +84,7 @@ pub fn a_transfer_takes_effect_late() {
     replace(&mut cluster, leader);
 }
 
-/// The lease rests on one follower, which restarts while the other one campaigns.
+/// The lease depends on one follower, which restarts while the other one campaigns.
 pub fn a_voter_restarts() {
     for phase in 0..4 {
         let (mut cluster, [leader, a, b]) = leased(0);
@@ -98,7 +99,8 @@ pub fn a_voter_restarts() {
     }
 }
 
-/// The same after adaptation has raised the election timeouts of the leader and that follower. The restart forgets that.
+/// Like `a_voter_restarts`, after adaptive timeouts have raised the election timeouts of the leader and that
+/// follower. The restart resets the follower's timeout.
 pub fn a_voter_with_a_longer_timeout_restarts() {
     let (mut cluster, [leader, a, b]) = leased(0);
     cluster.writes = false;
@@ -166,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn degrading_reads_outlast_a_partition_until_their_bound() {
+    fn degrading_reads_outlast_a_network_split_until_their_bound() {
         let mode = ReadMode::Degrade(Duration::from_millis(2500));
         for is_leader in [false, true] {
             let (mut cluster, [leader, follower, _]) = leased(0);

@@ -1,4 +1,5 @@
-//! Delays against the leaders of Raft and Multi-Paxos: a leader with timely links to a majority stays, and one is elected when delays end.
+//! Tests of Raft and Multi-Paxos leadership under message delays: a leader with timely links to a majority
+//! keeps its role, and a leader is elected once the delays end.
 
 use super::cluster::Cluster;
 use crate::options::ProtocolName;
@@ -31,7 +32,8 @@ fn allow_quiescence(Cluster { world, .. }: &mut Cluster) {
     }
 }
 
-/// Runs on. No other node may lead, and `leader` may pause only for the round trip in which it raises its own term.
+/// Continues the run. No other node may lead, and `leader` may pause only for the round trip in which it
+/// raises its own term.
 fn keep(cluster: &mut Cluster, leader: usize, millis: u64) {
     let mut without_leader = 0;
     for _ in 0..millis {

@@ -90,7 +90,7 @@ impl Cluster {
         Cluster { world, has_load: true, turn: 0 }
     }
 
-    /// Lets this many milliseconds pass. The nodes take turns, and write and read in alternate rounds.
+    /// Runs for `millis` milliseconds. The nodes take turns, and write and read in alternate rounds.
     pub fn run(&mut self, millis: u64) {
         for _ in 0..millis.div_ceil(LOAD_EVERY) {
             self.world.run_for(LOAD_EVERY);
@@ -146,15 +146,16 @@ impl Cluster {
         });
     }
 
-    /// Stops the clients. All correct nodes reach one state, keep a bounded regional log, and quiesce unless a region is Byzantine.
+    /// Stops the clients. Checks that all correct nodes converge, keep a bounded regional log, and quiesce
+    /// unless a region is Byzantine.
     pub fn finish(mut self) -> Outcome {
         self.has_load = false;
         self.wait_until("catch up and rest", |Cluster { world, .. }, node| {
             world.checks.are_equal(&world.nodes, &[node], |_, _| false)
                 && (world.regions.byzantine.is_some() || !world.is_awake(node, GLOBAL))
         });
-        // A slot takes up to six regional entries. PBFT keeps 16 snapshots' worth of log for a peer that lags, which a Byzantine region
-        // may do for good, and two more until they are stable.
+        // A slot takes up to six regional entries. PBFT keeps 16 snapshots' worth of log for a lagging peer,
+        // and a Byzantine region may lag forever. It keeps two more until they are stable.
         let snapshots = if self.world.regions.byzantine.is_some() { 16 + 2 } else { 4 };
         for node in self.correct() {
             let raft = self.world.hierarchical(node).expect("it runs").region();

@@ -1,7 +1,8 @@
-//! Hierarchical consensus under faults of nodes and of whole regions.
+//! Scenarios for hierarchical consensus under faults of nodes and of whole regions.
 //!
-//! A [`Scenario`] injects faults and then heals them. Throughout, the checkers demand that the keys of every group are linearizable for the
-//! clients of correct regions, that their nodes have equal states, and that no correct region contradicts itself.
+//! A [`Scenario`] injects faults and then heals them. Throughout, the checkers require that the keys of every
+//! group are linearizable for the clients of correct regions, that their nodes have equal states, and that no
+//! correct region contradicts itself.
 
 mod cluster;
 #[cfg(test)]
@@ -21,10 +22,10 @@ use std::time::Duration;
 const AVAILABILITY: &str = "availability";
 const SAFETY: &str = "state-machine-safety";
 
-/// What happens to the cluster.
+/// The faults of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scenario {
-    /// Nothing.
+    /// No faults.
     Calm,
     /// All nodes of the primary's region crash.
     RegionDown,
@@ -34,7 +35,7 @@ pub enum Scenario {
     RepresentativeCutOff,
     /// The first primary's region runs twice, and each copy talks to some of the others.
     RegionTwinned,
-    /// The first primary's region makes this attack on the overlay, and forges Raft messages for the others.
+    /// The first primary's region runs this attack on the overlay, and forges Raft messages for the others.
     RegionAttacks(Attack),
     /// Representatives crash, pause, hand over or lose their followers, one after another.
     LeaderChanges,
@@ -46,12 +47,12 @@ pub enum Scenario {
     Mixed,
 }
 
-/// What a run has reached. Only correct regions count.
+/// The statistics of a run. Only correct regions count.
 #[derive(Clone, Default, Debug, PartialEq)]
 pub struct Outcome {
-    /// The median time of a global write.
+    /// The median latency of a global write.
     pub global_write: Duration,
-    /// The longest time of a regional write.
+    /// The maximum latency of a regional write.
     pub regional_write_max: Duration,
     /// The longest delay between two regions.
     pub wan_delay_max: Duration,
@@ -61,11 +62,11 @@ pub struct Outcome {
     pub view: u64,
     /// How often a node began to represent its region.
     pub takeovers: u64,
-    /// How many of those lacked the state of the overlay's low watermark or of their own store.
+    /// Takeovers in which the node lacked the state at the overlay's low watermark or that of its own store.
     pub takeovers_from_behind: u64,
-    /// The states that followers have fetched.
+    /// State transfers to followers.
     pub follower_transfers: u64,
-    /// The states that representatives have fetched.
+    /// State transfers to representatives.
     pub representative_transfers: u64,
     /// The regional snapshots that leaders have sent.
     pub regional_snapshots: u64,
@@ -73,12 +74,12 @@ pub struct Outcome {
     pub log_reads: u64,
 }
 
-/// One run, which is a function of its arguments.
+/// One deterministic run.
 pub fn run(seed: u64, scenario: Scenario) -> Result<Outcome, Violation> {
     violation::catch(|| play(seed, scenario))
 }
 
-/// The run that finds the canaries. Panics with what it finds.
+/// The run that detects the canaries. Panics with the violation.
 pub fn leaders_change() {
     let mut cluster = Cluster::new(0, Scenario::LeaderChanges);
     cluster.run(600);
@@ -153,7 +154,7 @@ impl Cluster {
         self.world.prng.below(self.world.swarm.regions as u64) as usize
     }
 
-    /// Takes the leadership from a representative, most often the primary's, and heals the cluster a little later.
+    /// Deposes a representative, most often the primary's, and heals the cluster a little later.
     fn change_a_leader(&mut self) {
         let region = if self.world.prng.chance(2, 3) { self.primary_region() } else { self.any_region() };
         self.world.depose(region);
@@ -182,7 +183,7 @@ impl Cluster {
         self.run(600);
     }
 
-    /// Injects one fault, and lets it last. Faults add up until the cluster is healed.
+    /// Injects one fault and runs for a while. Faults accumulate until the cluster is healed.
     fn inject_any(&mut self) {
         let (region, world) = (self.any_region(), &mut self.world);
         match world.prng.below(12) {
@@ -234,15 +235,15 @@ impl Cluster {
         }
     }
 
-    /// Region 0 has the state with which an era begins, and one node each of regions 1 and 2. The other nodes are a quorum of regions,
-    /// and run alone at first.
+    /// Begins an era whose initial state only region 0 and one node each of regions 1 and 2 have. The other
+    /// nodes form a quorum of regions, and run alone at first.
     fn begin_era_with_few_states(&mut self) {
         let (with, without): (Vec<usize>, Vec<usize>) =
             (0..self.world.nodes.len()).partition(|node| self.world.region_of(*node) == 0 || *node < 3);
         without.iter().for_each(|node| lock(&self.world.messages.ports[node]).stalls_stores = true);
         let handover =
             |cluster: &Cluster, node| cluster.world.group(node, GLOBAL).expect("it runs").handover.clone();
-        // The switch ends as if four more nodes had claimed the seal.
+        // The switch ends as if four more nodes had reported the stop slot.
         (self.world.checks.era_stops, self.has_load) = (EraStops::new(4), false);
         self.advance_era();
         self.wait_until("seal", |cluster, node| {
@@ -261,7 +262,8 @@ impl Cluster {
         self.world.end_outages();
     }
 
-    /// Every node restarts from a snapshot that no core has requested, as it may once its log is sealed.
+    /// Every node restarts from a snapshot that no core has requested, which is possible once its log is
+    /// stopped.
     fn restart_from_stopped_states(&mut self) {
         self.await_service(|_| true);
         self.advance_era();

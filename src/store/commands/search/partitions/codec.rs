@@ -1,10 +1,12 @@
-//! The encoding of a partition's matches. Every field has a length (u32), so lists nest.
+//! Encodes the matches that one partition returns for a search across partitions. Every field has a length
+//! (u32), so lists nest.
 //!
 //! ```text
 //! answer    CORPUS · corpus, or MATCHES · total u64 · match...
 //! match     [rank] [key as a rank] [second rank] [value...] [content]
 //! content   nothing if it was left out, or 1 · ([name] [value])...
 //! ```
+//! A rank is a sort key, and the corpus is the partition's statistics for scoring.
 
 use crate::commands::search::expression::Cell;
 use crate::commands::search::rank::Rank;
@@ -58,7 +60,7 @@ pub(super) fn put_cell(out: &mut Vec<u8>, cell: &Cell) {
         Cell::Number(number) => put_tagged(out, 0, &number.to_le_bytes()),
         Cell::Text(text) => put_tagged(out, 1, text),
         Cell::Nil => put_tagged(out, 2, &[]),
-        // Only a step makes a list, and those run after the matches are merged.
+        // Only an aggregation step makes a list, and the steps run after the matches are merged.
         Cell::Missing | Cell::List(_) => put(out, &[]),
     }
 }

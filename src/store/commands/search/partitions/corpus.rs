@@ -1,4 +1,4 @@
-//! [`Corpus`]: the statistics that the scores of one query depend on. [`Census`] collects a partition's part in steps.
+//! [`Corpus`]: the document and term counts that the scores of one query depend on, summed over partitions. [`Census`] collects one partition's counts in bounded steps.
 
 use crate::commands::search::Budget;
 use crate::commands::search::dictionary::Term;
@@ -12,7 +12,7 @@ use quorate_core::base::{SortedMap, level};
 use quorate_resp::waiting::hash;
 use std::ops::Bound;
 
-/// A request must fit a batch. The frequency of further terms is estimated.
+/// The most terms in a corpus, so that a request fits a batch. The frequency of further terms is estimated.
 const TERMS_MAX: usize = 32 << 10;
 
 /// Where a term is counted.
@@ -61,18 +61,20 @@ fn length_id(field: usize) -> u64 {
 pub(in crate::commands::search) struct Corpus {
     pub documents: u64,
     pub length: u64,
-    /// The documents that have each term, by its id.
+    /// The number of documents that have each term, by the term's id.
     containing: SortedMap<u64, u32>,
 }
 
 impl Corpus {
-    /// The documents with a term that `local` documents of this index have.
+    /// The number of documents in all partitions that have a term. If the corpus lacks the term, the number
+    /// is estimated from the `local` documents of this partition that have it.
     pub fn containing(&self, index: &Index, (vocabulary, term): (Vocabulary, &[u8]), local: usize) -> u64 {
         let estimate = || self.documents.saturating_mul(local as u64) / index.slots.len().max(1) as u64;
         self.containing.get(&vocabulary.id(term)).map_or_else(estimate, |count| (*count).into())
     }
 
-    /// The words or tags in a field of all documents. Only a query that `scores_per_field` has it, from `level::CAPACITY` on.
+    /// The total number of words or tags in a field of all documents. It is known only for a query with
+    /// `scores_per_field`, from `level::CAPACITY` on.
     pub fn field_length(&self, field: usize) -> Option<u64> {
         self.containing.get(&length_id(field)).map(|length| (*length).into())
     }
@@ -83,7 +85,7 @@ impl Corpus {
         Some(Corpus { documents, length, containing: terms.take(TERMS_MAX).collect() })
     }
 
-    /// Encodes it with only the terms of `part`, which has been added to it.
+    /// Encodes this corpus with only the terms of `part`, which must have been added to it.
     pub(super) fn encode_for(&self, part: &Corpus) -> Vec<u8> {
         let mut out = [self.documents, self.length].map(u64::to_le_bytes).concat();
         for id in part.containing.keys() {
@@ -110,13 +112,13 @@ impl Corpus {
 }
 
 pub(in crate::commands::search) struct Census {
-    /// That of the index at the start.
+    /// The version of the index at the start.
     pub(super) version: u64,
     pub(super) corpus: Corpus,
-    /// The patterns that are left to expand, and the term that the last of them has reached.
+    /// The patterns that are left to expand. `after` is the term that the last of them has reached.
     patterns: Vec<(Vocabulary, Pattern)>,
     after: Option<Term>,
-    /// Whether it counts the stems and the length of each field.
+    /// Whether to count the stems and the length of each field.
     is_per_field: bool,
 }
 

@@ -1,5 +1,6 @@
-//! `WITHCURSOR` and `FT.CURSOR`. If each row depends on one document, the matches are read by key, some at a time, so there may be any number.
-//! Any other aggregation runs at once, and the cursor holds its rows.
+//! `WITHCURSOR` and `FT.CURSOR`. If each row of an aggregation depends on only one document, the matches are
+//! read in key order, some at a time, so their number is unlimited. Any other aggregation runs all at once,
+//! and the cursor holds its rows.
 
 use super::MARKER;
 use super::merge::{malformed, rows_of};
@@ -17,7 +18,7 @@ use quorate_resp::coordination::frame;
 use quorate_resp::coordination::search::Cursor;
 use quorate_resp::reply::Version;
 
-/// Redis's default page, and the least that one search reads.
+/// Redis's default page size. It is also the fewest matches that one search reads.
 const COUNT: usize = 1000;
 const IDLE_MS_MAX: u64 = 300_000;
 
@@ -28,7 +29,7 @@ impl Scatter<'_> {
             Cursor { count: COUNT, idle_ms_max: IDLE_MS_MAX, scope: self.scope.into(), ..Cursor::default() };
         while let Some((keyword, word)) = args.keyword() {
             if words.len() < 2 || keyword != b"WITHCURSOR" {
-                // The value of a parameter is a user's text.
+                // Skip the values of `PARAMS`, which are a user's text and could equal `WITHCURSOR`.
                 let listed = if 2 <= words.len() && keyword == b"PARAMS" {
                     1 + Arguments(args.0.clone()).list("PARAMS", usize::MAX)?.len()
                 } else {
@@ -51,7 +52,8 @@ impl Scatter<'_> {
         cursor.command = frame(command.op as u8, command.flags, &words);
         match self.refill(&mut cursor).await {
             Ok(()) => self.page(cursor),
-            // The word may be a name, as in `LOAD 1 withcursor`.
+            // The word `WITHCURSOR` may have been a name, as in `LOAD 1 withcursor`, so try a plain
+            // aggregation.
             Err(Stop::Reply(refusal)) => {
                 self.aggregate_instead(&Vec::from_iter(command.args().skip(1)), refusal).await
             }
@@ -85,7 +87,7 @@ impl Scatter<'_> {
         match refilled {
             Ok(()) => self.page(cursor),
             Err(stop) => {
-                // The client can try again.
+                // Keep the cursor, so that the client can try again.
                 _ = self.partitions.keep(cursor);
                 Err(stop)
             }

@@ -33,7 +33,7 @@ struct Hybrid<'a> {
     neighbours: usize,
     breadth: Option<usize>,
     radius: Option<f64>,
-    /// Whether it adds up weighted scores, instead of reciprocal ranks.
+    /// Whether fusion adds up weighted scores instead of reciprocal ranks.
     is_linear: bool,
     weights: [f64; 2],
     constant: f64,
@@ -66,7 +66,7 @@ impl<'a> Hybrid<'a> {
                 }
                 (b"KNN" | b"RANGE", VECTOR) => it.set(clause, &args.list("VSIM", 8)?)?,
                 (b"FILTER", VECTOR) if it.filter.is_none() => {
-                    // After a count, hints follow the filter.
+                    // If the first argument is a count, hints follow the filter. They are ignored.
                     let is_counted = args.0.clone().next().and_then(read::number::<u8>).is_some();
                     it.filter = if is_counted {
                         args.list("FILTER", 5)?.first().copied()
@@ -131,7 +131,8 @@ impl<'a> Hybrid<'a> {
         Ok(())
     }
 
-    /// Without `LOAD` a row has its key, and without `LIMIT` there are ten.
+    /// Adds the client's steps, with defaults: without `LOAD` a row has its key, and without `LIMIT` there
+    /// are ten rows.
     fn add_steps(&mut self, mut args: Arguments<'a>) -> Parsed<()> {
         let (all, mut load, mut limit) = (args.0.clone(), "LOAD 1 @__key", "LIMIT 0 10");
         while let Some((keyword, sent)) = args.keyword() {
@@ -179,14 +180,14 @@ impl<'a> Hybrid<'a> {
             .concat()
     }
 
-    fn aim(&self, scatter: &mut Scatter<'_>, query: &[u8], kind: &[u8]) {
+    fn set_query(&self, scatter: &mut Scatter<'_>, query: &[u8], kind: &[u8]) {
         let window = self.window.to_string();
         scatter.aggregate(
             &[&[query, MARKER, kind, window.as_bytes(), b"3"], &self.names[..], &self.shared].concat(),
         );
     }
 
-    /// By falling combined score, and then by key.
+    /// Fuses the matches of both searches. Orders them by decreasing combined score, and then by key.
     fn fuse(&self, lists: [Vec<Match>; 2], is_euclidean: bool) -> Option<Vec<Match>> {
         let (mut fused, combined) =
             (SortedMap::new(), |found: &Match| found.cells[COMBINED].as_number().unwrap_or(0.0));
@@ -216,19 +217,20 @@ impl<'a> Hybrid<'a> {
 impl Scatter<'_> {
     pub async fn hybrid(&mut self, command: &Command<'_>) -> Result<Bytes, Stop> {
         let hybrid = Hybrid::parse(Arguments(command.without_first_argument().args()))?;
-        hybrid.aim(self, hybrid.text, window::TEXT);
+        hybrid.set_query(self, hybrid.text, window::TEXT);
         let Matches { request, best: by_text, .. } = self.matches().await?;
         if request.query.knn.is_some() {
             return Err(error("KNN is not allowed in the SEARCH clause; use VSIM").into());
         }
-        hybrid.aim(self, &hybrid.vector_query(), window::VECTOR);
+        hybrid.set_query(self, &hybrid.vector_query(), window::VECTOR);
         let (by_vector, schema) = (self.matches().await?.best, self.schema()?);
         let kind = schema.position(hybrid.field).map(|at| schema.fields[at].kind);
         let best = hybrid
             .fuse([by_text, by_vector], matches!(kind, Some(FieldKind::Vector(it)) if it.metric.0 == "L2"))
             .ok_or_else(malformed)?;
-        // The rest of the contents, whichever search has found them.
-        hybrid.aim(self, b"*", window::TEXT);
+        // Fetch the missing contents with the query `*`, which matches a document whichever search has found
+        // it.
+        hybrid.set_query(self, b"*", window::TEXT);
         let (total, reply) = self.finish(Matches { request, total: best.len(), best }).await?;
         Ok(reshape(total, &reply, self.version()).ok_or_else(malformed)?.into())
     }

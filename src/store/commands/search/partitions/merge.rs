@@ -1,4 +1,5 @@
-//! Makes one reply of the partitions' answers, with the code that orders and aggregates the matches of a single index.
+//! Merges the partitions' answers to a search into one reply. It reuses the code that orders and aggregates
+//! the matches of a single index.
 
 use super::codec::{self, MATCHES};
 use crate::commands::reply::Reply;
@@ -28,7 +29,8 @@ pub(super) fn malformed() -> CommandError {
 pub(super) struct Document {
     pub group: GroupId,
     pub key: Bytes,
-    /// Empty until it is fetched, and if the document has ceased to match by then.
+    /// The document's encoded values. Empty until they are fetched, and also if the document no longer
+    /// matches by then.
     pub content: Bytes,
 }
 
@@ -54,7 +56,8 @@ pub(super) struct Matches {
 
 impl Matches {
     pub fn of(command: &Command<'_>, schema: &Schema, answers: &[(GroupId, Bytes)]) -> Parsed<Matches> {
-        // The partitions have accepted it, and no level changes the meaning of what an earlier one from 4 on accepts.
+        // Parse at a fixed feature level. The partitions have accepted the command, and from level 4 on no
+        // level changes the meaning of a command that an earlier one accepts.
         let request = Request::parse(
             command.op,
             command.without_first_argument().args(),
@@ -174,7 +177,8 @@ pub(super) fn rows_of(mut reply: &[u8]) -> Option<Vec<&[u8]>> {
     (0..count.children).map(|_| read::reply(&mut reply)).collect()
 }
 
-/// Merges replies to `FT.INFO`. They have the same items, except that some end with `vectors_pending` or `internal errors`.
+/// Merges the partitions' replies to `FT.INFO`. They have the same items, except that some end with
+/// `vectors_pending` or `internal errors`.
 pub(super) fn info(answers: &[(GroupId, Bytes)], version: Version) -> Option<Vec<u8>> {
     let (mut rests, mut bytes) = (Vec::from_iter(answers.iter().map(|(_, answer)| &answer[..])), Vec::new());
     let longest =

@@ -1,7 +1,9 @@
-//! An index that spans partitions. Each indexes its own documents, and the one that the name belongs to has the definition that counts.
+//! Search indexes that span the partitions of a class. Each partition indexes its own documents. The
+//! partition that owns the index's name holds the authoritative definition.
 //!
-//! `scatter` asks them on the client's node, `partial` answers in each, and `merge` makes the reply. Scores use the `corpus` of all.
-//! `hybrid` and `cursors` build on that, also in a class of one partition.
+//! On the client's node, `scatter` sends requests to the partitions. `partial` answers in each partition, and
+//! `merge` builds the reply. Scores use the statistics of all partitions (`corpus`). `hybrid` and `cursors`
+//! build on these, also in a class of one partition.
 //!
 //! ```text
 //! request   FT.SEARCH | FT.AGGREGATE  name  MARKER  question u8  corpus  keys  the client's other arguments
@@ -24,23 +26,25 @@ use crate::commands::state::share::Share;
 use quorate_core::base::level;
 use quorate_resp::batch::Args;
 
-/// No query begins like this. As an option of `FT.DROPINDEX`, it says that the other partitions get the command too.
+/// Marks a request to one partition. No query begins like this. As an option of `FT.DROPINDEX`, it says that
+/// the other partitions get the command too.
 pub(super) const MARKER: &[u8] = b"\xff\0partition";
 
-/// What a partition is asked. The numbers are in logs.
+/// What a partition is asked. The numbers are stored in logs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Question {
-    /// The definition is empty if there is no such index.
+    /// Only the index's definition, which is empty if there is no such index.
     Definition,
-    /// The answer is that of `FT.INFO`.
+    /// The reply of `FT.INFO`.
     Info,
-    /// The best matches. If the request needs a corpus and has none, the partition's part of that.
+    /// The best matches. If the request needs the statistics of all partitions and does not carry them, the
+    /// answer is this partition's statistics instead.
     Matches,
-    /// The contents of those of the keys that still match.
+    /// The contents of those of the given keys that still match.
     Contents,
-    /// How it would search, from `level::CAPACITY` on.
+    /// The plan of the search, from `level::CAPACITY` on.
     Plan,
-    /// The same after a search, with its counts.
+    /// The plan of the search and its counts, after running it.
     Profile,
 }
 

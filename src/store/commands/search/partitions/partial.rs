@@ -1,4 +1,4 @@
-//! [`Partial`]: one partition's part of a search.
+//! [`Partial`]: computes one partition's answer to a search that spans partitions (see `Question`).
 
 use super::Question;
 use super::codec::{self, CORPUS, MATCHES, put};
@@ -20,25 +20,27 @@ use quorate_core::limits::{KIB, MIB, REPLY_BYTES_MAX};
 use quorate_resp::batch::Args;
 use std::cell::OnceCell;
 
-/// The first matches come with their contents, which usually saves a round. Most later ones would not be on the page.
+/// The number of first matches that are sent with their contents, which usually saves a round trip. Most
+/// later ones would not be on the page.
 const EAGER_MATCHES_MAX: usize = 128;
 const EAGER_BYTES_MAX: usize = 256 * KIB;
-/// An answer to `Question::Contents` ends here, and the remaining keys are asked for again.
+/// The size limit of an answer to `Question::Contents`. The remaining keys are asked for again.
 const CONTENTS_BYTES_MAX: usize = MIB;
 
 pub(in crate::commands::search) enum Partial {
-    /// With the feature level.
+    /// Collects the partition's statistics for scoring, at this feature level.
     Census(Option<Census>, u64),
-    /// With the feature level.
+    /// Finds the best matches, at this feature level.
     Matches(u64),
-    /// Of these encoded keys.
+    /// Loads the contents of these encoded keys.
     Contents(Vec<u8>),
     Plan,
     Profile,
 }
 
 impl Partial {
-    /// Parses the arguments after an index's name, whether they ask for a part or not.
+    /// Parses the arguments after an index's name. The `Partial` is `None` for an ordinary search that does
+    /// not come from a coordinator.
     pub fn parse(
         mut args: Args<'_>,
         level: u64,
@@ -59,7 +61,8 @@ impl Partial {
         (request, partial)
     }
 
-    /// Returns whether its work is done, or `None` if that is the search itself.
+    /// Does one step, and returns whether the work is done. Returns `None` if the work is the search itself,
+    /// which the caller runs.
     pub fn step(&mut self, evaluator: Evaluator<'_>, budget: &mut Budget) -> Option<bool> {
         let index = evaluator.index;
         match self {
@@ -79,7 +82,7 @@ impl Partial {
         }
     }
 
-    /// `progress` is that of the search so far.
+    /// Finishes the work and encodes the answer. `progress` is the progress of the search so far.
     pub fn answer(
         self,
         context: Context<'_>,
@@ -116,7 +119,8 @@ impl Partial {
     }
 }
 
-/// The total that release 0.2.0 gives for a search for neighbours. Nothing reads it, but replicas keep and compare the answer.
+/// The total that release 0.2.0 gives for a KNN search. Nothing reads it, but it must not change, because
+/// replicas keep and compare the answer.
 fn count_candidates(evaluator: Evaluator<'_>, probe: usize) -> usize {
     let (Evaluator { index, query, .. }, budget) = (evaluator, &mut Budget::unlimited());
     let is_within = |[_, high]: [f64; 2]| high < query.probes[probe].radius;
@@ -139,7 +143,7 @@ fn content(context: Context<'_>, request: &Request, slot: u32) -> Parsed<Vec<u8>
 
 fn matches(context: Context<'_>, request: &Request, (total, mut hits): (usize, Vec<Hit>)) -> Parsed<Vec<u8>> {
     let (mut out, mut loaded) = ([&[MATCHES][..], &(total as u64).to_le_bytes()].concat(), 0);
-    // The total is enough to refuse it.
+    // Send no rows for an aggregation with too many matches, because the total is enough to refuse it.
     if matches!(request.output, Output::Pipeline(_))
         && request.query.knn.is_none()
         && request.window.is_none()

@@ -1,7 +1,9 @@
 //! Runs an `FT.*` command over all partitions of a class.
 //!
-//! An index exists from the moment at which its *home*, the partition of its name, has the definition. Whoever finds another partition
-//! without it, or with an older one, copies it there. So an interrupted `FT.CREATE` or `FLUSHALL` never hides documents.
+//! An index exists from the moment at which its *home*, the partition that owns its name, has the definition.
+//! Any command that finds another partition without the definition, or with an older one, copies it there.
+//! That is called *aligning* the partitions. So an interrupted `FT.CREATE` or `FLUSHALL` never hides
+//! documents.
 
 use super::codec::{self, CORPUS};
 use super::corpus::Corpus;
@@ -32,14 +34,14 @@ use quorate_resp::{Op, read};
 use std::collections::VecDeque;
 
 const ATTEMPTS_MAX: usize = 3;
-/// The keys whose contents are asked for at once.
+/// The most bytes of keys whose contents are requested at once.
 const KEYS_BYTES_MAX: usize = 128 * KIB;
 const CHANGING: &str = "TRYAGAIN the index is being created or dropped; try again";
 
 type Round = Vec<(GroupId, Vec<u8>)>;
 type Answers = Vec<(GroupId, Bytes)>;
 
-/// What ends a command early.
+/// A result that ends a command early.
 pub(super) enum Stop {
     Reply(Bytes),
     /// The error of a partition whose definition may differ from the home's.
@@ -114,14 +116,14 @@ pub(super) struct Scatter<'a> {
     pub partitions: &'a mut dyn Partitions,
     class: &'a Class,
     pub scope: &'a [u8],
-    /// What the partitions get, as in a batch. `name` replaces its first argument.
+    /// The command that the partitions get, encoded as in a batch. `name` replaces its first argument.
     command: Vec<u8>,
     name: Vec<u8>,
-    /// The home comes first.
+    /// The groups to ask. The home comes first.
     groups: Vec<GroupId>,
-    /// That of the home, once it has answered.
+    /// The home's definition of the index, once the home has answered.
     definition: Bytes,
-    /// The encoded corpus for each group, if the search needs one.
+    /// The encoded statistics for scoring that each group gets, if the search needs them.
     corpora: SortedMap<GroupId, Vec<u8>>,
 }
 
@@ -143,7 +145,7 @@ pub fn scatter<'a>(
         definition,
         corpora,
     };
-    scatter.aim(command.args().next().unwrap_or_default());
+    scatter.select_index(command.args().next().unwrap_or_default());
     Box::pin(async move {
         let result = match command.op {
             Op::FtCreate => scatter.create().await,
@@ -170,8 +172,8 @@ impl Scatter<'_> {
         Reader::new(&self.command).next().expect("it was encoded here")
     }
 
-    /// Turns to the index of this name.
-    fn aim(&mut self, name: &[u8]) {
+    /// Makes the index of this name the target, and chooses the groups to ask.
+    fn select_index(&mut self, name: &[u8]) {
         let home = self.class.group_of_slot(key_slot(name));
         let others = self.class.groups().filter(|group| *group != home && is_scattered(self.class, name));
         (self.groups, self.name) = (std::iter::once(home).chain(others).collect(), name.into());
@@ -273,7 +275,8 @@ impl Scatter<'_> {
         for result in self.define(&creations, &self.definition.clone()).await? {
             match succeeded(result) {
                 Err(Stop::Reply(error)) if error.trim_ascii_end().ends_with(EXISTS.as_bytes()) => {}
-                // The outcome of the client's command is not in doubt.
+                // Only the aligning is in doubt, not the client's command, so do not report it as
+                // indeterminate.
                 Err(Stop::Failed(Failure::Indeterminate)) => return Err(Stop::Failed(Failure::NoLeader)),
                 other => _ = other?,
             }
@@ -293,7 +296,8 @@ impl Scatter<'_> {
         Ok(refusal)
     }
 
-    /// The home comes last, so that the command can be repeated until all documents are deleted.
+    /// Drops the index. With `DD`, the home comes last, so that the command can be repeated until all
+    /// documents are deleted.
     async fn drop_index(&mut self) -> Result<Bytes, Stop> {
         let (deletes, mut is_partly_done) = (1 < self.command().argument_count(), false);
         let request = self.request(Op::FtDropindex, &[MARKER][..deletes.into()]);
@@ -318,7 +322,8 @@ impl Scatter<'_> {
         }
     }
 
-    /// The home decides. If another partition has no memory for the new fields, the old definition returns.
+    /// Alters the index at the home first. If another partition then has no memory for the new fields, the
+    /// old definition is restored.
     async fn alter(&mut self) -> Result<Bytes, Stop> {
         self.align().await?;
         let old = self.definition.clone();
@@ -369,7 +374,8 @@ impl Scatter<'_> {
         }
     }
 
-    /// Tries another reading of a refused aggregation. If that is refused too, the first error is the reply.
+    /// Runs an aggregation with other arguments after the first attempt was refused. If that is refused too,
+    /// the first error is the reply.
     pub async fn aggregate_instead(&mut self, args: &[&[u8]], refusal: Bytes) -> Result<Bytes, Stop> {
         self.aggregate(args);
         let outcome = match self.matches().await {
@@ -387,7 +393,7 @@ impl Scatter<'_> {
         contained(|| Matches::of(&self.command(), &self.schema()?, &answers))
     }
 
-    /// The total and the reply.
+    /// Fetches the missing contents, and returns the total and the reply.
     pub async fn finish(&mut self, matches: Matches) -> Result<(usize, Vec<u8>), Stop> {
         let mut results = contained(|| Results::of(matches))?;
         self.fetch(results.incomplete()).await?;
@@ -399,7 +405,7 @@ impl Scatter<'_> {
         loop {
             match self.attempt(question).await {
                 Err(Stop::Alias(index)) if !is_resolved => {
-                    self.aim(&index);
+                    self.select_index(&index);
                     is_resolved = true;
                 }
                 // Another client may have aligned the partitions since the first attempt.

@@ -1,6 +1,8 @@
-//! The planner. A [`Source`] yields the slots that a search tests, if possible the best first, so that it can stop early.
+//! The query planner. A [`Source`] yields the documents that a search tests, if possible the best first, so
+//! that the search can stop early. Documents are identified by *slots*, their numbers in the index.
 //!
-//! A source reads the index only while it fills, and may miss or repeat slots that have changed. The job tests those itself.
+//! A source reads the index only during a call of `fill`, and may miss or repeat slots that have changed
+//! between calls. The search tests changed slots separately.
 
 mod nearest;
 mod ordered;
@@ -19,9 +21,9 @@ use scores::ByScore;
 
 pub(super) use nearest::graph_breadth;
 
-/// The slots that a source yields at a time.
+/// The number of slots that a source yields at a time.
 const FILL_LEN: usize = 32;
-/// So few matches are ranked one by one.
+/// Up to about this many matches are simply ranked one by one.
 const FEW_MATCHES: usize = 64;
 
 pub(super) enum Source {
@@ -32,13 +34,13 @@ pub(super) enum Source {
     Nearest(Box<Nearest>),
 }
 
-/// What a source says after it has filled.
+/// The result of `Source::fill`.
 #[derive(PartialEq, Eq)]
 pub(super) enum Filled {
     More,
     /// No further slot can come before the last wanted hit.
     Enough,
-    /// It has discarded slots that are needed after all, because better ones were deleted.
+    /// The source has discarded slots that are needed after all, because better ones were deleted.
     TooFew,
 }
 
@@ -54,13 +56,13 @@ pub(super) struct Plan {
 #[derive(Clone, Copy, Default)]
 pub(super) struct PlanSummary {
     pub method: &'static str,
-    /// The documents that postings and ordered sets let through.
+    /// The number of documents that remain after the posting lists and ordered sets have been applied.
     pub candidates: u64,
-    /// The codes that the walk of a graph has compared.
+    /// The number of quantised vectors that the search of a graph has compared.
     pub walked: usize,
 }
 
-/// Moves some slots, and returns whether there were any.
+/// Moves up to `FILL_LEN` slots to `out`, and returns whether there were any.
 fn take(slots: &mut IntoIter, out: &mut Vec<u32>) -> bool {
     let before = out.len();
     out.extend(slots.take(FILL_LEN));
@@ -68,7 +70,7 @@ fn take(slots: &mut IntoIter, out: &mut Vec<u32>) -> bool {
 }
 
 impl Plan {
-    /// With `may_walk`, the result need not be exact.
+    /// Chooses a plan. With `may_walk`, it may search a vector graph, so the result need not be exact.
     pub fn of(evaluator: Evaluator<'_>, request: &Request, may_walk: bool, budget: &mut Budget) -> Plan {
         let (Evaluator { index, query, .. }, wanted) = (evaluator, request.wanted());
         #[cfg(test)]
@@ -111,7 +113,7 @@ impl Plan {
         Plan { source, matches: Some(slots), summary: summary(method) }
     }
 
-    /// Tests each of these slots.
+    /// A plan that tests each of these slots.
     pub fn scan(slots: Slots, method: &'static str) -> Plan {
         let summary = PlanSummary { method, candidates: slots.len(), walked: 0 };
         Plan { source: Source::All(slots.into_iter().into()), matches: None, summary }
@@ -137,12 +139,12 @@ impl Source {
         if has_more { Filled::More } else { Filled::Enough }
     }
 
-    /// Whether it needs the ranks of the slots that it has yielded before it yields more.
+    /// Whether the source needs the ranks of the slots that it has yielded before it yields more.
     pub fn awaits_ranks(&self) -> bool {
         matches!(self, Source::Nearest(source) if source.is_ranking())
     }
 
-    /// The codes that it has compared.
+    /// The number of quantised vectors that the source has compared.
     pub fn compared(&self) -> usize {
         if let Source::Nearest(source) = self { source.compared } else { 0 }
     }

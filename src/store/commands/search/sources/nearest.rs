@@ -1,4 +1,4 @@
-//! [`Nearest`]: compares codes, and yields only the documents that their bounds cannot exclude. A graph may first choose the codes.
+//! [`Nearest`]: finds the candidates of a vector search. It compares the query vector (the *probe*) with the documents' quantised vectors (*codes*), which gives a lower and an upper bound of each distance. It yields only the documents that these bounds cannot exclude. A *walk*, which is a search of the HNSW graph, may first narrow down the codes to compare. A *slot* is a document's number in the index.
 
 use super::{FILL_LEN, Filled};
 use crate::commands::search::Budget;
@@ -15,38 +15,41 @@ use smallvec::SmallVec;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// The codes that are compared at a time, and by how many of them the prefetching is ahead.
+/// The number of codes that are compared at a time. `AHEAD` is how many codes ahead they are prefetched.
 const COMPARED_MAX: usize = 256;
 const AHEAD: usize = 8;
-/// The candidates that are kept beyond those wanted, so that deleting a few of the best does not restart the search.
+/// The number of candidates that are kept beyond those wanted, so that deleting a few of the best does not
+/// restart the search.
 const SPARE: usize = 8;
-/// A range is expected to hold few vectors, and the walk follows all of those anyway.
+/// The number of candidates that a walk follows for a range query. A range is expected to hold few vectors,
+/// and the walk follows all of those anyway.
 const RANGE_BREADTH: usize = 64;
 /// Each step of a walk with a filter compares about twice as many codes, so it finds as much with fewer candidates.
 const FILTERED_BREADTH_MIN: usize = BREADTH_MIN / 2;
 /// A walk with a filter takes about as long as a scan of this many codes for each candidate that it follows.
 const CODES_PER_CANDIDATE: usize = 48;
-/// The graph falls apart if the filter passes fewer than one of this many rows, overall or near the target.
+/// The graph becomes disconnected if the filter passes fewer than one in this many rows, overall or near the
+/// probe.
 const ROWS_PER_MATCH_MAX: usize = 25;
 /// A walk gives up when the tests of its filter have taken this many nanoseconds.
 const FILTER_WORK_MAX: usize = 4_000_000;
 
 pub(in crate::commands::search) struct Nearest {
     probe: usize,
-    /// `None` for a range.
+    /// The number of neighbours wanted, or `None` for a range query.
     k: Option<usize>,
-    /// The share of the bounds that applies.
+    /// The fraction of the worst-case quantisation error that the bounds allow for.
     share: f64,
     slots: IntoIter,
     is_compared: bool,
     is_filter_exact: bool,
-    /// Slots beyond the graph's candidates were left out.
+    /// Whether only the graph's candidates are compared, so that other slots were left out.
     is_partial: bool,
-    /// The lowest upper bounds.
+    /// The lowest upper bounds so far.
     highs: BinaryHeap<i64>,
     /// A slot whose lower bound is above this is discarded.
     threshold: i64,
-    /// The others, by their lower bounds.
+    /// The slots that have not been discarded, by their lower bounds.
     kept: BinaryHeap<Reverse<(i64, u32)>>,
     yielded: usize,
     pub compared: usize,
@@ -75,7 +78,8 @@ pub(in crate::commands::search) fn graph_breadth(index: &Index, query: &Query) -
     (breadth <= BREADTH_MAX && index.vectors(probe.field)?.options.has_graph()).then_some(breadth)
 }
 
-/// The slots that a walk has chosen, if it is worth it and succeeds, and the codes that it has compared.
+/// Searches the graph, if that is worthwhile. On success, returns the candidate slots and the number of codes
+/// that were compared.
 fn walk(
     evaluator: Evaluator<'_>,
     probe: usize,
@@ -91,7 +95,7 @@ fn walk(
     {
         return None;
     }
-    // A range is walked whole, and filtered afterwards.
+    // For a range query the walk uses no filter, and the filter is applied afterwards.
     let is_filtered = query.knn.is_some() && (is_narrowed || !selection.is_exact);
     if is_filtered && 1 < query.probes.len() {
         return None;
@@ -121,7 +125,8 @@ fn walk(
 }
 
 impl Nearest {
-    /// Also returns the name of the method, and the codes that a walk has compared.
+    /// Plans a vector search, if the query is one. Also returns the name of the method, and the number of
+    /// codes that a walk has compared.
     pub fn plan(
         evaluator: Evaluator<'_>,
         selection: &Selection<'_>,
@@ -178,7 +183,7 @@ impl Nearest {
         let limit = last.map_or(self.threshold, |hit| {
             if let Rank::Number(rank) = hit.rank { rank.min(self.threshold) } else { self.threshold }
         });
-        // Each round may wait for the disk, so the first has all that are likely to be needed.
+        // Each round may wait for the disk, so the first yields all slots that are likely to be needed.
         let count = if self.yielded < k { k - self.yielded + 1 } else { self.yielded }.min(8 * FILL_LEN);
         while out.len() < count && self.kept.peek().is_some_and(|Reverse((low, _))| *low <= limit) {
             out.extend(self.kept.pop().map(|Reverse((_, slot))| slot));

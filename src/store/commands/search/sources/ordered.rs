@@ -1,4 +1,5 @@
-//! Sources that walk an ordered set until they have passed enough matches.
+//! Sources of search candidates that iterate over an ordered set of the index, and so yield matches in the
+//! requested order until there are enough. A *slot* is a document's number in the index.
 
 use super::{FILL_LEN, take};
 use crate::commands::search::Budget;
@@ -14,13 +15,14 @@ use quorate_core::base::SortedSet;
 use roaring::bitmap::IntoIter;
 use std::ops::Bound::{Excluded, Unbounded};
 
-/// The entries that are passed at a time, and the nanoseconds that each takes.
+/// The number of entries that are visited at a time. `ENTRY_WORK` is the nanoseconds that each takes.
 const WALKED_MAX: usize = 1024;
 const ENTRY_WORK: usize = 15;
-/// Ranking a match takes as long as passing this many entries.
+/// Ranking a match takes as long as visiting this many entries.
 const ENTRIES_PER_MATCH: usize = 8;
 
-/// Yields those of some matches that it is shown, and all others once that has taken too long.
+/// Picks the matches out of a sequence of ordered entries. Once that has taken too long, it yields all
+/// remaining matches unordered.
 struct Walk {
     matches: Slots,
     yielded: Slots,
@@ -29,7 +31,8 @@ struct Walk {
 }
 
 impl Walk {
-    /// It does not begin if matches at random places would be too far apart.
+    /// The ordered iteration is skipped if randomly placed matches would be too far apart among the
+    /// `entries`.
     fn new(matches: Slots, wanted: usize, entries: usize) -> Walk {
         let entries_left = ENTRIES_PER_MATCH * matches.len() as usize;
         let is_slow = entries_left < 2 * wanted.saturating_mul(entries) / (matches.len() as usize).max(1);
@@ -41,7 +44,8 @@ impl Walk {
         }
     }
 
-    /// Returns the last entry that it has passed. With `None`, the walk is over.
+    /// Visits some entries, and adds the matches among them to `out`. Returns the last entry visited, or
+    /// `None` if the iteration is over.
     fn pass<T>(
         &mut self,
         entries: impl Iterator<Item = (T, u32)>,
@@ -67,13 +71,13 @@ impl Walk {
     }
 }
 
-/// Yields matches by their keys, and in `Order::Length` by their lengths before that.
+/// Yields matches in key order. With `Order::Length`, it orders them by their text length first.
 pub(in crate::commands::search) struct ByKey {
     wanted: usize,
-    /// Those of the greater lengths.
+    /// The matches from which those of each further length are taken.
     later: Slots,
     length: Option<u32>,
-    /// Through the matches of that length, and the last key that it has passed.
+    /// The iteration over the matches of the current length, and the last key that it has visited.
     walk: Option<(Walk, Option<Key>)>,
 }
 
@@ -130,14 +134,14 @@ enum Position {
     Text(Option<(Term, u32)>),
 }
 
-/// Yields matches by a numeric or a `SORTABLE` field.
+/// Yields matches in the order of a numeric or a `SORTABLE` field.
 pub(in crate::commands::search) struct ByField {
     field: usize,
     is_descending: bool,
-    /// The matches that the ordered set has in the wrong place.
+    /// The matches whose sort key is not their position in the ordered set. They are yielded first.
     irregular: IntoIter,
     walk: Walk,
-    /// The last entry that was passed.
+    /// The last entry that was visited.
     position: Position,
 }
 

@@ -1,7 +1,8 @@
-//! [`ByScore`]: finds the best scores without computing all.
+//! [`ByScore`]: finds the matches with the best scores without computing all scores.
 //!
-//! A score is at most a sum of *parts*, one for each term. A part rises with the term's frequency and falls with the document's length.
-//! So the matches are split by one frequency after another and then by length, always the set with the highest bound first.
+//! A score is at most a sum of *parts*, one for each term. A part rises with the term's frequency and falls
+//! with the document's length. So the matches are split into sets by the frequency of one term after another,
+//! and then by length. The set with the highest upper bound of the score is always processed first.
 
 use super::take;
 use crate::commands::search::Budget;
@@ -19,21 +20,21 @@ use std::collections::BTreeMap;
 const PARTS_MAX: usize = 256;
 /// A smaller set is not split.
 const SPLIT_MIN: u64 = 16;
-/// Covers the rounding of sums in another order.
+/// A factor that covers the rounding differences of sums in another order.
 const SLACK: f64 = 1.0 + 1e-9;
 
 struct Part {
     /// `None` for `*`.
     term: Option<(Vocabulary, Vec<u8>)>,
-    /// Its weight times its IDF.
+    /// The term's weight times its IDF.
     factor: f64,
     frequency_max: u64,
 }
 
-/// Matches about which the same is known.
+/// A set of matches with the same known term frequencies and the same minimum length.
 struct Class {
     slots: Slots,
-    /// Those of the first parts. That of the last is only a bound, unless `is_split`.
+    /// The frequencies of the first parts. The last one is only an upper bound, unless `is_split` is set.
     frequencies: Vec<u64>,
     is_split: bool,
     length_min: u32,
@@ -41,14 +42,15 @@ struct Class {
 
 pub(in crate::commands::search) struct ByScore {
     parts: Vec<Part>,
-    /// By their bounds, and the order in which they were made.
+    /// The sets of matches, by their score bounds and then by the order in which they were made.
     classes: BTreeMap<(i64, usize), Class>,
     made: usize,
-    /// The slots that are being yielded, and the rank that none of them comes before.
+    /// The slots that are being yielded, and the best rank that any of them can have.
     yielding: Option<(IntoIter, Rank)>,
 }
 
-/// The highest frequency of a term up to `limit`, and the documents that have it. With 1 they include those with more.
+/// The highest frequency of a term up to `limit`, and the documents that have it. For frequency 1, the
+/// documents also include those with higher frequencies.
 fn most_frequent<'i>(
     index: &'i Index,
     (vocabulary, text): &(Vocabulary, Vec<u8>),
@@ -65,7 +67,7 @@ fn most_frequent<'i>(
     }
 }
 
-/// Fails if the node has no simple bound.
+/// Adds the parts of a clause's score. Returns `None` if the clause has no simple bound.
 fn add_parts(evaluator: Evaluator<'_>, node: &Node, weight: f64, parts: &mut Vec<Part>) -> Option<()> {
     let (index, is_scored) = (evaluator.index, evaluator.query.scores_tags);
     let mut add = |vocabulary, text: &[u8], weight: f64| {

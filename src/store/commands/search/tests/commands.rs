@@ -1,4 +1,4 @@
-//! The replies and errors of the commands.
+//! Tests the replies and errors of the search commands.
 
 use super::{ask, blob, keys, store_with};
 use crate::Store;

@@ -1,4 +1,4 @@
-//! The limits on the work of searches.
+//! Tests the limits on the work of searches.
 
 use super::{ask, keyspace, store_at};
 use crate::commands::search::BatchKind;
@@ -8,7 +8,7 @@ use crate::transcript::argv;
 use crate::{Replies, Store};
 use quorate_core::base::{Stamp, level};
 
-/// One long text among short ones.
+/// A store with one long text among short ones.
 fn skewed(level: u64) -> Store {
     let mut store = store_at(level);
     ask(&mut store, "FT.CREATE i SCHEMA t TEXT g TAG n NUMERIC");
@@ -17,7 +17,7 @@ fn skewed(level: u64) -> Store {
     store
 }
 
-/// A phrase is charged for its worst case, which this one is far from.
+/// A search for a phrase. A phrase is charged for its worst case, which this one is far from.
 fn phrase(tag: &str, len: usize) -> String {
     format!("FT.SEARCH i \"@g:{{{tag}}} -'{}'\" NOCONTENT DIALECT 2", "e ".repeat(len))
 }
@@ -32,7 +32,7 @@ fn a_costly_scan_is_refused_whatever_the_history_of_the_index() {
     assert_eq!(ask(&mut store, &phrase("none", 4000)), "[:0]");
     assert_eq!(ask(&mut skewed(level::GROUPS), &costly), r#"[:1 "long"]"#);
 
-    // What counts is the index when the command runs, not when it was prepared.
+    // The estimate uses the index as it is when the command runs, not when it was prepared.
     let mut body = Vec::new();
     command(&mut body, 0, &argv(&costly));
     while !keyspace(&mut store).prepare(&body, BatchKind::Read).is_ready {}

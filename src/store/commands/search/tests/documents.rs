@@ -1,4 +1,4 @@
-//! How definitions and documents are read.
+//! Tests how index definitions and documents are parsed.
 
 use super::{ask, blob, keys, old_store_with, store_at, store_with};
 use crate::commands::search::text::{LANGUAGES, Pattern};

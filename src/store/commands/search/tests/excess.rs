@@ -1,4 +1,4 @@
-//! No limit on indexing hides a document.
+//! Tests that no limit on indexing silently leaves a document out of an index.
 
 use super::levels::reopened;
 use super::{ask, run_all, store_at, store_with};
@@ -11,7 +11,7 @@ use quorate_core::machine::Replies;
 
 const HASHES: &str = "FT.CREATE h PREFIX 1 d SCHEMA o TAG t TAG u TAG";
 const DOCUMENTS: &str = "FT.CREATE j ON JSON PREFIX 1 d SCHEMA $.o AS o TAG $.t AS t TAG $.t AS u TAG";
-/// Its visits grow with the fifth power of a document's depth.
+/// An index whose path visits grow with the fifth power of a document's depth.
 const RECURSIVE: &str = "FT.CREATE r ON JSON PREFIX 1 d SCHEMA $.o AS o TAG $..*..*..*..*..x AS x TAG";
 
 fn send(store: &mut Store, argv: &[&str]) -> String {

@@ -1,4 +1,4 @@
-//! Panics while indexing and searching.
+//! Tests the recovery from panics while indexing and searching.
 
 use super::steps::filled;
 use super::{ask, blob, keys, keyspace, store_with};

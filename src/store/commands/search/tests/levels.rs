@@ -64,7 +64,7 @@ fn generated(prng: &mut Prng) -> Vec<Vec<u8>> {
 fn generated_searches_get_the_reply_of_level_4_or_else_of_level_3() {
     let [mut three, mut four, five] =
         [GROUPS, METERING, CAPACITY].map(|level| run_all(store_at(level), DATA));
-    // By the level at which the indexes were created, the stores at levels 4 and 5.
+    // The stores at levels 4 and 5, for each level at which the indexes were created.
     let mut pairs = [
         [reopened(&mut three, METERING), reopened(&mut three, CAPACITY)],
         [reopened(&mut four, METERING), reopened(&mut four, CAPACITY)],
@@ -170,7 +170,7 @@ fn generated_definitions_are_accepted_and_mean_the_same_after_a_restart() {
         };
         *(if model == 1 { &mut kept } else { &mut repaired }) += 1;
         let mut upgraded = reopened(&mut stores[model], CAPACITY);
-        // The first entry charges an older index.
+        // The first entry after the upgrade starts charging an older index against the memory limit.
         ask(&mut upgraded, "DEL none");
         let expected = observe(&mut upgraded);
         assert_eq!(observe(&mut stores[2]), expected, "{create}");
@@ -205,7 +205,8 @@ fn the_limits_apply_to_the_syntax_of_level_3() {
     assert!(reply.contains("passed its limit"), "{reply}");
 }
 
-/// Replicas keep the replies to other nodes, so those of a level never change.
+/// Replicas keep their replies to other nodes in the replicated state, so the replies at one feature level
+/// must never change.
 #[test]
 fn a_partition_counts_all_candidates_for_neighbours_at_level_4() {
     for (level, filter, total) in [(METERING, "*", 3), (METERING, "@n:[1 2]", 2), (CAPACITY, "*", 1)] {

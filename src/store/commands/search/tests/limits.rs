@@ -1,4 +1,4 @@
-//! The memory and the work of indexes.
+//! Tests the limits on the memory and the work of indexes.
 
 use super::levels::reopened;
 use super::{ask, keyspace, old_store_with, run_all, store_with};
@@ -12,7 +12,7 @@ use quorate_resp::Op;
 use quorate_resp::batch::write;
 use quorate_resp::transaction::Ticket;
 
-/// The replies to one entry under a limit in MiB.
+/// The replies to one entry under a memory limit in MiB.
 fn apply(store: &mut Store, memory_mib_max: u32, lines: &[&str]) -> Vec<String> {
     apply_body(store, memory_mib_max, batch_of(lines))
 }

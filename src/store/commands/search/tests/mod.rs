@@ -1,4 +1,4 @@
-//! Tests of search, and what they share.
+//! The tests of search, and the helpers that they share.
 
 mod commands;
 mod costs;
@@ -25,7 +25,7 @@ fn store_with(lines: &[&str]) -> Store {
     run_all(Store::new(OPTIONS), lines)
 }
 
-/// At the feature level before `level::METERING`.
+/// A store at the feature level before `level::METERING`.
 fn old_store_with(lines: &[&str]) -> Store {
     run_all(store_at(level::GROUPS), lines)
 }
@@ -38,7 +38,7 @@ fn run_all(mut store: Store, lines: &[&str]) -> Store {
     store
 }
 
-/// A vector of FLOAT32 as one word of a line.
+/// A vector of FLOAT32, escaped as one argument of a command line.
 fn blob(vector: &[f32]) -> String {
     vector.iter().flat_map(|value| value.to_le_bytes()).map(|byte| format!("\\x{byte:02x}")).collect()
 }

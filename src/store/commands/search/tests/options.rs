@@ -1,4 +1,5 @@
-//! Options and rules for text that follow Redis in an index of `level::METERING`, and not in an older one.
+//! Tests the options and rules for text that follow Redis in an index created from `level::METERING` on, and
+//! not in an older one.
 
 use super::{ask, keys, old_store_with, run_all, store_at, store_with};
 use crate::Store;

@@ -1,4 +1,4 @@
-//! Compares the planner with a test of every document, on generated data and queries.
+//! Compares the planner's results with those of testing every document, on generated data and queries.
 
 use super::{ask, blob, keyspace, store_with};
 use crate::Store;
@@ -24,7 +24,7 @@ fn pick(prng: &mut Prng, choices: &'static str) -> &'static str {
     choices.split(';').nth(prng.below(count) as usize).unwrap()
 }
 
-/// The first are the most frequent.
+/// A random word. Earlier words are more frequent.
 fn word(prng: &mut Prng) -> &'static str {
     let end = 1 + prng.below(WORDS.split(';').count() as u64);
     WORDS.split(';').nth(prng.below(end) as usize).unwrap()
@@ -203,7 +203,7 @@ fn every_plan_gives_the_reply_of_a_scan_while_the_documents_change() {
     assert_eq!(methods.len(), 9, "{methods:?}");
 }
 
-/// With one text field, most words keep one list for matches and for scores.
+/// With one text field, most words use one list both for matching and for scoring.
 #[test]
 fn an_absent_second_text_field_changes_no_result() {
     let definitions = ["FT.CREATE one SCHEMA t TEXT n TEXT NOINDEX", "FT.CREATE two SCHEMA t TEXT u TEXT"];

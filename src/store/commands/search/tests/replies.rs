@@ -1,4 +1,4 @@
-//! Replies that follow Redis from `level::METERING` on, and must not change below it.
+//! Tests the search replies that follow Redis from `level::METERING` on, and must not change below it.
 
 use super::{ask, store_at, store_with};
 use crate::tests::support::call;

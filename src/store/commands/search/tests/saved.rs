@@ -1,4 +1,4 @@
-//! Saved indexes.
+//! Tests saving search indexes and loading them after a restart.
 
 use super::planner::{definitions, search, write};
 use super::{ask, blob, keyspace, store_with};
@@ -8,7 +8,7 @@ use crate::{IndexHold, SavedIndex, Store};
 use quorate_core::base::hex::to_hex;
 use quorate_core::base::{Prng, Slot};
 
-/// Enough for a graph, although half of the vectors are copies.
+/// Enough keys for a vector graph, although half of the vectors are duplicates.
 const KEYS: u64 = 5400;
 
 fn settle(store: &mut Store) -> usize {
@@ -71,7 +71,7 @@ fn an_index_that_is_older_or_newer_than_the_state_gives_the_replies_of_a_new_one
     assert_eq!([old_files.len(), new_files.len()], [2; 2]);
     for (state, files) in [(&new_state, &old_files), (&old_state, &new_files), (&new_state, &new_files)] {
         let mut pair = [restarted(state, files), restore(state)];
-        // Writes overtake the scan.
+        // Write while the scan of the keys is still in progress.
         for seed in 0..5 {
             pair.iter_mut().for_each(|store| change(store, &mut Prng::from_seed(seed), 5));
             pair.iter_mut().for_each(|store| _ = keyspace(store).index_step());

@@ -1,4 +1,5 @@
-//! Scores, and the order of results. The numbers in the first two tests are those that the tests of RediSearch 8.2 assert.
+//! Tests scores and the order of results. The numbers in the first two tests are those that the tests of
+//! RediSearch 8.2 assert.
 
 use super::{ask, blob, keys, old_store_with, run_all, store_with};
 use crate::Store;

@@ -1,4 +1,4 @@
-//! Searches, graphs and deletions that run in steps.
+//! Tests the searches, graph builds and deletions that run in steps.
 
 use super::{ask, blob, keys, keyspace, store_with};
 use crate::Store;
@@ -38,7 +38,7 @@ fn a_search_in_steps_sees_the_writes_between_them() {
     let prng = &mut Prng::from_seed(3);
     let mut store = filled("L2", prng);
     keyspace(&mut store).state.local.search.is_compared = true;
-    // No postings answer it.
+    // Posting lists cannot answer this filter, so every document is tested.
     let (filter, point) = (format!("(dog | cat | *og | %cot%) {}", "-'cat dog' ".repeat(20)), point(prng));
     for search in [
         format!(r#"FT.SEARCH i "{filter}=>[KNN 10 @v $q]" NOCONTENT DIALECT 2 PARAMS 2 q {point}"#),
@@ -55,7 +55,7 @@ fn a_search_in_steps_sees_the_writes_between_them() {
             }
             assert!(3 < steps, "{steps}");
             ask(&mut store, &format!("DEL {}", best.join(" ")));
-            // The second has no prepared job.
+            // The second search has no prepared job.
             assert_eq!(ask(&mut store, &search), ask(&mut store, &search));
         }
     }

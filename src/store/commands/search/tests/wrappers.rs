@@ -1,4 +1,4 @@
-//! Searches inside `ONCE`, transactions and staged commands.
+//! Tests searches inside `ONCE`, transactions and staged (uploaded) commands.
 
 use super::steps::filled;
 use super::{keyspace, old_store_with, store_with};

@@ -1,4 +1,5 @@
-//! The users of a zero-trust cluster. The operator computes the whole table, and signs its digest in the catalog.
+//! Replaces the user table of a zero-trust cluster. The operator computes the whole table, and signs its
+//! digest in the catalog.
 
 use super::{author, edit, encoded, key, publish, sets_settings};
 use crate::commands::reply::Reply;
@@ -14,7 +15,8 @@ const REFUSED: &str =
 
 const SETTINGS_REFUSED: &str = "NOPERM in a zero-trust cluster only the operator changes settings; run `quorate ctl trust acl CONFIG NAME VALUE`";
 
-/// SETACL in such a cluster.
+/// Executes `SETACL` in a zero-trust cluster. It accepts only the table whose digest is the newest in the
+/// catalog.
 pub(super) fn replace(state: &mut State, mut args: Args<'_>) -> Outcome {
     let newest = state.routing.catalog().and_then(|catalog| catalog.policy()).map(|policy| policy.users[1]);
     let refusal = if sets_settings(state, args.clone()) { SETTINGS_REFUSED } else { REFUSED };

@@ -1,7 +1,8 @@
-//! [`Author`]: what the submitter of an entry may change in a Byzantine-tolerant group of a zero-trust cluster.
+//! [`Author`]: restricts what the submitter of a log entry may change in a Byzantine-tolerant group of a zero-trust cluster.
 //!
-//! The protocol has verified the entry's origin. A node may only read, and a native client may write within its rules. The check sits
-//! below transactions, scripts, `ONCE` and uploads, so it sees every command that runs.
+//! The protocol has authenticated the submitter. A node may only read, and a native client may write within
+//! its rules. The check runs inside transactions, scripts, `ONCE` and uploads, so it sees every command that
+//! runs.
 
 use super::scope::{STEPS_PER_WORK, check_prefixes};
 use crate::commands::state::State;
@@ -21,7 +22,7 @@ fn sender(state: &State) -> NodeId {
     sender_of(state.group, state.entry.origin.node)
 }
 
-/// Call it before each entry of a group that has writers.
+/// Determines the author of the entry. Call it before each entry of a group that has rules for writers.
 #[inline(never)]
 pub(crate) fn begin_entry(state: &mut State, is_byzantine: bool) {
     let (sender, writers) = (sender(state), state.routing.writers.as_ref().filter(|_| is_byzantine));
@@ -34,7 +35,7 @@ pub(crate) fn begin_entry(state: &mut State, is_byzantine: bool) {
     });
 }
 
-/// Fails if the command may change what the entry's author must not.
+/// Fails if the command may make a change that the entry's author is not allowed to make.
 #[inline(always)]
 pub(crate) fn admit(state: &mut State, command: &Command<'_>) -> Outcome {
     if state.entry.access.author.is_none() { Ok(()) } else { check(state, command) }
@@ -47,7 +48,7 @@ fn check(state: &mut State, command: &Command<'_>) -> Outcome {
         Op::Script => command.args().next().is_some_and(|verb| verb.eq_ignore_ascii_case(b"EXISTS")),
         op => op.is_read(),
     };
-    // Users have a check of their own.
+    // `SETACL` has its own check.
     let user = match state.entry.access.author.as_ref().filter(|_| !serves_reads && command.op != Op::SetAcl)
     {
         None => return Ok(()),
@@ -55,7 +56,7 @@ fn check(state: &mut State, command: &Command<'_>) -> Outcome {
         Some(Author::Unknown) => return Err(CommandError::text(CLOSED)),
         Some(Author::Client(user)) => user,
     };
-    // The other internal commands only wrap one that is checked in turn.
+    // The other internal commands only wrap a command, which is checked when it runs.
     let Some(row) = table::find(command.op.name().as_bytes()) else { return Ok(()) };
     let budget = Budget::default();
     let verdict = user.check_within(row, command.args(), &budget);
@@ -73,7 +74,7 @@ pub(super) fn admit_index(state: &State, op: Op, prefixes: &[Vec<u8>], access: u
     }
 }
 
-/// Fails unless the author may send the pieces of a resize.
+/// Fails unless the author may send the batches of keys that a resize copies.
 pub(crate) fn admit_copy(state: &State) -> Outcome {
     match state.routing.writers.as_ref().filter(|_| state.entry.access.is_guarded) {
         Some(writers) if writers.copiers.iter().all(|node| node != sender(state)) => {
@@ -83,7 +84,7 @@ pub(crate) fn admit_copy(state: &State) -> Outcome {
     }
 }
 
-/// Reports the attempt, and fails.
+/// Reports the refused write to the listener, and returns the error.
 pub(super) fn refuse(state: &State, why: &str) -> Outcome {
     state
         .entry

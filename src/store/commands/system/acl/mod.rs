@@ -1,7 +1,8 @@
-//! Users in the state machine: the hidden record of group 1 that holds them, and the commands that change and return it.
+//! Stores the ACL users in a hidden record of group 1, and executes the commands that change and return that
+//! record.
 //!
-//! `resp::acl` has the formats. `scope` applies a user's rules to what only the store can see. The limits and error texts of this module
-//! are replicated behaviour. Changing one needs a new feature level.
+//! `resp::acl` has the formats. `scope` enforces the rules that only the store can check. The limits and
+//! error texts of this module are replicated behaviour. Changing one needs a new feature level.
 
 pub(crate) mod approved;
 pub(crate) mod author;
@@ -25,12 +26,13 @@ use quorate_resp::acl::{
 };
 use quorate_resp::batch::Args;
 
-/// The record is hashed, saved and sent to a native client in one piece.
+/// The size limit of the record, which is hashed, saved and sent to a native client as a whole.
 const RECORD_BYTES_MAX: u64 = 512 * KIB as u64;
-/// A user's rules travel with some of its commands.
+/// The size limit of a user's rules, which are sent along with some of the user's commands.
 const USER_BYTES_MAX: usize = 16 * KIB;
 
-/// Like the audit trail, the record survives `FLUSHALL` and does not count against the memory limit.
+/// The key of the users' record. Like the audit trail, the record survives `FLUSHALL` and does not count
+/// against the memory limit.
 fn key() -> Vec<u8> {
     [&audit::PREFIX[..], b"users"].concat()
 }
@@ -51,7 +53,7 @@ fn pairs(state: &State) -> impl Iterator<Item = (&[u8], &[u8])> {
     fields(state).map_or(&[][..], Fields::items).iter().map(|field| (field.name(), field.value()))
 }
 
-/// Call it after the record may have changed.
+/// Sends the whole record to the listener. Call it after the record may have changed.
 pub(crate) fn publish(state: &State) {
     if let Some(listener) = state.entry.access.listener.as_ref().filter(|_| state.group == GROUP_ONE) {
         listener.changed_to(&encoded(state));
@@ -67,7 +69,8 @@ fn publish_edit<'a>(state: &State, before: u64, kind: u8, names: impl Iterator<I
     }
 }
 
-/// USERS, with or without a version.
+/// USERS [version]. Replies with the record if a version is given and differs from the record's, and
+/// otherwise with `OK`.
 pub(crate) fn read(state: &State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if args.next().is_none_or(|known| decode_number(known) == version(state)) {
         reply.ok();
@@ -91,7 +94,7 @@ pub(crate) fn change(state: &mut State, args: Args<'_>, reply: &mut Reply<'_>) -
     if state.routing.writers.is_some() {
         return approved::replace(state, args).map(|()| reply.ok());
     }
-    // A native client can submit any batch, and may belong to a worker that nobody trusts.
+    // A native client can submit any batch, and may belong to an untrusted worker.
     if is_client(state.entry.origin.node) && sets_settings(state, args.clone()) {
         return Err(CommandError::text("NOPERM a native client cannot change settings; connect to a node"));
     }
@@ -143,7 +146,8 @@ fn field_name(kind: u8, name: &[u8]) -> Vec<u8> {
     [&[kind], name].concat()
 }
 
-/// Fails if these users are the only ones who can log in and change users. Deciding this here, in log order, covers concurrent changes.
+/// Fails if the users in `losing` are the only ones who can log in and change users. Deciding this here, in
+/// log order, covers concurrent changes.
 fn keep_administrator(state: &State, logins: Logins, losing: &SortedSet<&[u8]>) -> Outcome {
     // With zero trust, the operator is the administrator.
     if state.routing.writers.is_some() {
@@ -282,7 +286,8 @@ fn remove(state: &mut State, version: u64, name: &[u8]) -> bool {
     exists
 }
 
-/// Older replicas refuse a rule for a command that they have never heard of.
+/// Fails if the rule names a command above the feature level. Older replicas refuse a rule for a command that
+/// they do not know.
 fn check_level(rule: &[u8], level: u64) -> Outcome {
     let words = rule
         .split(|byte| b" ()|".contains(byte))

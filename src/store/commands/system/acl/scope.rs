@@ -1,7 +1,7 @@
-//! [`Scope`]: a user's rules for one command, for what a front end cannot check. That is the commands of a script, the keys that are
-//! listed, the keys behind an index, and the memory quota.
+//! [`Scope`]: enforces a user's ACL rules during one command, where a front end cannot check them. This covers the commands that a script calls, the keys that a command lists, the keys that an index covers, and the memory quota.
 //!
-//! The rules precede the command in its batch. So all replicas of any group decide alike, although only group 1 stores the users.
+//! The rules precede the command in its batch, as a `SCOPE` command. So all replicas of any group decide
+//! alike, although only group 1 stores the users.
 
 use crate::commands::reply::{Reply, refuse};
 use crate::commands::state::access::Scope;
@@ -14,11 +14,12 @@ use quorate_resp::batch::{Command, Frames};
 use quorate_resp::command::Command as Row;
 use quorate_resp::{Op, table};
 
-/// So many steps of matching are one unit of `work`.
+/// The number of pattern matching steps that count as one unit of `work`.
 pub(super) const STEPS_PER_WORK: u64 = 2;
 
-/// Tracks the prefixes of all memory quotas in a batch. So an entry reads the table at most once, however many users are new to this
-/// replica. That read cannot be charged, because replicas differ in what they track.
+/// Starts tracking the memory usage under the prefixes of all quotas in a batch. So an entry scans the table
+/// at most once, however many users are new to this replica. The scan cannot be charged as work, because
+/// replicas differ in which prefixes they already track.
 #[inline(never)]
 pub(crate) fn track_quotas(state: &mut State, batch: &[u8]) {
     let commands = |bytes| Frames::new(bytes).filter_map(|frame| frame.command());
@@ -33,7 +34,8 @@ pub(crate) fn track_quotas(state: &mut State, batch: &[u8]) {
     state.table.track_usage(&prefixes);
 }
 
-/// Executes a `SCOPE`, and under it `command`, which follows it in the batch. `logged` is that batch, if it came through the log.
+/// Executes a `SCOPE`, and then `command` under its rules. `command` follows it in the batch. `logged` is
+/// that batch, if it came through the log.
 #[inline(never)]
 pub(crate) fn run(
     state: &mut State,
@@ -76,7 +78,8 @@ fn budget_at(level: u64) -> Budget {
     if level::METERING <= level { Budget::default() } else { Budget::unlimited() }
 }
 
-/// Runs a command that calls `is_listed` or `check_index`, and charges it their work.
+/// Runs a command that calls `is_listed` or `check_index`, and charges the work of those checks to the
+/// command.
 #[inline(never)]
 pub(crate) fn metered(
     state: &mut State,

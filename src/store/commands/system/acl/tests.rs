@@ -1,4 +1,4 @@
-//! Users in a store: their stored form, and scopes on replicas that reply and on those that do not.
+//! Tests the stored form of users, and that scopes act alike on replicas that reply and on those that do not.
 
 use crate::keyspace::Keyspace;
 use crate::tests::support::{OPTIONS, apply_batch, command, entry_after};
@@ -23,7 +23,7 @@ fn batch_of(rules: &str, line: &str) -> Vec<u8> {
     body
 }
 
-/// The reply to the command.
+/// Runs the command and returns its reply.
 fn run(store: &mut Store, rules: &str, line: &str) -> Vec<u8> {
     let mut replies = apply_batch(store, Stamp(1000), 0, batch_of(rules, line));
     assert_eq!(replies.ends.last(), Some(&(replies.bytes.len() as u32)));
@@ -37,7 +37,7 @@ fn a_new_user_has_another_identity_than_a_deleted_one_of_its_name() {
     };
     let identity = |fields: &[u8]| Table::decode(fields).unwrap().users["app"].identity.clone();
     let first = change(&encode_list(&[""; 0]), "user app on");
-    // Queues of writes hold these bytes. Never change them.
+    // The queues of deferred writes store these bytes. Never change them.
     assert_eq!(to_hex(&identity(&first)), "617070ffe803000000000080");
     assert_eq!(identity(&change(&first, "user app reset")), identity(&first));
     let second = change(&change(&first, "delete app"), "user app on");
@@ -110,7 +110,7 @@ fn one_read_of_the_table_serves_all_quotas_of_an_entry() {
     run(&mut store, "", &format!("MSET a {value} ab {value} abd {value} ac {value} b {value}"));
     let rules = |prefix: &str| format!("~z* ~{prefix}* +@all memory=2000");
     let prefixes = ["", "a", "ab", "abc", "b"];
-    // A read tracks nothing itself.
+    // A read does not start tracking a prefix by itself.
     let reads = prefixes.map(|prefix| batch_of(&rules(prefix), "GET z")).concat();
     store.apply(&entry_after(&store, Stamp(1000), [batch_of(&rules("c"), "SET z 1"), reads].concat()), None);
     let applier: &Applier<Keyspace> = std::borrow::Borrow::borrow(&store);
@@ -122,7 +122,7 @@ fn one_read_of_the_table_serves_all_quotas_of_an_entry() {
 
 #[test]
 fn from_level_4_on_the_patterns_of_one_command_share_a_budget() {
-    // Each key takes 12 million steps, which one pattern may.
+    // Each key takes 12 million steps, which is within the limit for one pattern.
     let rules = format!("~*[{}] ~k* +@all", "x".repeat(12_000));
     let key = "k".repeat(1000);
     for level in [level::GROUPS, level::METERING] {

@@ -21,7 +21,7 @@ pub(super) const SWAP: u8 = 247;
 const HEAD: &[u8] = b"head";
 const REGISTER: &[u8] = b"register";
 
-/// The request that is the whole of `batch`, if the feature level allows it.
+/// Returns the request if `batch` consists of exactly one, and the feature level allows it.
 #[inline]
 pub(crate) fn only_in(batch: &[u8], level: u64) -> Option<Frame<'_>> {
     if !matches!(batch.first(), Some(APPEND..=SWAP)) || level < level::GROUPS {
@@ -130,7 +130,8 @@ fn field<'s>(state: &'s State, key: &[u8], name: &[u8]) -> &'s [u8] {
     fields.and_then(|fields| fields.get(state.table.field_mark(name), name)).unwrap_or_default()
 }
 
-/// Below feature level 3 a client can store a key with the prefix. It cannot give it this kind, so such a record is ignored and replaced.
+/// Sets a field. Below feature level 3 a client can store a key with the prefix, but not as `Kind::Audit`. So
+/// a record of another kind is ignored and replaced.
 fn put_field(state: &mut State, key: &[u8], name: &[u8], value: &[u8]) {
     if state.look_object(key, Kind::Audit).is_err() {
         state.remove(key);

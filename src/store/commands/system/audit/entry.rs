@@ -12,26 +12,25 @@ use quorate_core::base::Digest;
 const NAME_BYTES_MAX: usize = 64;
 const TEXT_BYTES_MAX: usize = 512;
 
-/// What an event reports. The number is stored: never reuse one.
+/// The kind of an event. The number is stored: never reuse one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     /// Something is wrong with a node or a link.
     Anomaly = 1,
-    /// The cluster has begun a step by itself.
+    /// The cluster has begun a self-healing step.
     Action = 2,
     /// A step or an anomaly has ended.
     Outcome = 3,
     /// A request to the admin endpoint has changed something, or was refused.
     Command = 4,
-    /// A person is needed.
+    /// An operator must intervene.
     Alert = 5,
 }
 
 impl Kind {
-    /// Every kind.
     pub const ALL: [Kind; 5] = [Kind::Anomaly, Kind::Action, Kind::Outcome, Kind::Command, Kind::Alert];
 
-    /// Its name in JSON.
+    /// The kind's name in JSON.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Anomaly => "anomaly",
@@ -43,14 +42,13 @@ impl Kind {
     }
 }
 
-/// What a node appends to the trail.
+/// An event that a node appends to the trail.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Event {
     /// When it happened by the author's clock, in milliseconds since 1970.
     pub time_ms: u64,
-    /// What it reports.
     pub kind: Kind,
-    /// The cause, step or command, in a word.
+    /// A one-word name of the cause, step or command.
     pub name: String,
     /// The id of the node that it concerns.
     pub node: Option<u32>,
@@ -110,7 +108,6 @@ pub struct Entry {
     pub by: u8,
     /// The hash of the entry before it; zero for the first.
     pub previous: Digest,
-    /// What happened.
     pub event: Event,
     /// Covers all other fields.
     pub hash: Digest,
@@ -121,7 +118,7 @@ impl Entry {
         let (seq, logged) = (self.seq.to_le_bytes(), self.logged_ms.to_le_bytes());
         [&seq[..], &logged, &[self.by], &self.previous.0, &self.event.encode()].concat()
     }
-    /// The hash that its other fields give.
+    /// Computes the hash from the other fields.
     pub(crate) fn computed_hash(&self) -> Digest {
         Digest::of(&[&b"quorate audit entry"[..], &self.hashed_bytes()].concat())
     }

@@ -1,7 +1,9 @@
-//! The audit trail and the healing register: hidden records of group 1, from feature level 3 on.
+//! Stores the audit trail and the self-healing register as hidden records of group 1, from feature level 3
+//! on.
 //!
-//! The trail is a hash chain of [`Entry`]s, of which the newest [`ENTRIES_MAX`] are kept. The register is one small value that nodes
-//! change by compare-and-set; the store does not interpret it. `commands` executes the [`Request`]s.
+//! The trail is a hash chain of [`Entry`]s, of which the newest [`ENTRIES_MAX`] are kept. The register is one
+//! small value that nodes change by compare-and-set; the store does not interpret it. `commands` executes the
+//! [`Request`]s. A position is a node's number in the cluster.
 //!
 //! ```text
 //! PREFIX              a hash: "head" -> last seq u64 · its hash; "register" -> version u64 · value; position u8 -> its last append id
@@ -31,7 +33,7 @@ pub const LISTED_MAX: u64 = 256;
 /// The longest value of the register.
 pub(crate) const REGISTER_BYTES_MAX: usize = 64 * 1024;
 
-/// A batch for group 1. Each can be repeated after an unknown outcome.
+/// A request to group 1 about the trail or the register. Each can be repeated after an unknown outcome.
 #[derive(Clone, Copy, Debug)]
 pub enum Request<'a> {
     /// Appends events, unless this node has appended with the same session and this number or a higher one.
@@ -45,7 +47,8 @@ pub enum Request<'a> {
     },
     /// Returns a [`Page`].
     List {
-        /// The page begins after this entry. Without it, the page ends with the newest.
+        /// The page begins after the entry with this number. If it is `None`, the page ends with the newest
+        /// entry.
         after: Option<u64>,
         /// The most entries to return.
         limit: u64,
@@ -54,9 +57,7 @@ pub enum Request<'a> {
     Get,
     /// Sets the register and appends events in one step, if the register has this version. Returns the [`Register`] either way.
     Swap {
-        /// The expected version.
         version: u64,
-        /// The next value.
         value: &'a [u8],
         /// At most [`EVENTS_MAX`].
         events: &'a [Event],
@@ -64,12 +65,12 @@ pub enum Request<'a> {
 }
 
 impl Request<'_> {
-    /// Whether it must go through the log.
+    /// Whether the request must go through the log.
     pub fn is_write(&self) -> bool {
         matches!(self, Request::Append { .. } | Request::Swap { .. })
     }
 
-    /// The batch.
+    /// Encodes the request as a batch.
     pub fn encode(&self) -> Vec<u8> {
         let bytes = |number: u64| number.to_le_bytes().to_vec();
         let (opcode, mut args, events) = match *self {
@@ -99,11 +100,11 @@ pub fn payload(reply: &[u8]) -> Result<&[u8], String> {
 /// Consecutive entries of the trail.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Page {
-    /// The oldest entry that is kept.
+    /// The number of the oldest entry that is kept.
     pub first: u64,
-    /// The newest entry; 0 for none.
+    /// The number of the newest entry, or 0 if there is none.
     pub last: u64,
-    /// By rising `seq`. One that is damaged beyond decoding is missing.
+    /// Sorted by `seq`. An entry that is too damaged to decode is left out.
     pub entries: Vec<Entry>,
 }
 
@@ -121,7 +122,7 @@ impl Page {
     }
 }
 
-/// The healing register.
+/// The self-healing register.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Register {
     /// The number of changes so far.

@@ -1,4 +1,4 @@
-//! The audit trail in a store: its chain, its bound, and that clients can neither see nor delete it.
+//! Tests the audit trail's hash chain and size limit, and that clients can neither see nor delete it.
 
 use super::*;
 use crate::commands::execute;

@@ -25,7 +25,8 @@ use quorate_resp::waiting::{
     CONSUMERS, LIST, NOTICE_HEADER, Notice, SORTED_SET, Status, connection_of, kind, stream_option,
 };
 
-/// Relayed messages are dropped once they are this old, because a replica that catches up relays what is long past.
+/// Relayed messages are dropped once they are this old, because a replica that catches up would relay
+/// messages from long ago.
 const RELAYED_AGE_MS_MAX: u64 = 30_000;
 
 /// PUBLISH channel message [receivers], SPUBLISH channel message [receivers]. Only the entries of older releases have a count of
@@ -49,7 +50,7 @@ pub(crate) fn publish(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut
     Ok(())
 }
 
-/// RELAY head messages.
+/// RELAY header messages.
 pub(crate) fn relay(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     let (header, messages) = (next(&mut args)?, next(&mut args)?);
     let timestamp = RelayHeader::decode(header).ok_or(CommandError::Syntax)?.timestamp;
@@ -102,7 +103,8 @@ fn has_type(state: &State, key: &[u8], name: &[u8]) -> bool {
     state.peek(key).is_some_and(|record| record.type_name().as_bytes() == name)
 }
 
-/// Whether the key would end the wait of a client in this kind of queue. `group` is a consumer's.
+/// Whether the key would end the wait of a client in this kind of queue. For a stream, `group` is the
+/// consumer group.
 fn is_ready(state: &State, key: &[u8], kind: u64, group: &[u8]) -> bool {
     match kind {
         LIST => has_type(state, key, b"list"),
@@ -129,7 +131,8 @@ pub(crate) fn status_of(reply: &[u8]) -> Status {
     }
 }
 
-/// Tells the node of a named command that has run, if it is the attempt of a blocked client.
+/// If a `ONCE` that has just run is the attempt of a blocked client, updates the list of waiters and notifies
+/// the node.
 pub(crate) fn note_attempt(state: &mut State, name: &Name<'_>, command: &Command<'_>, status: Status) {
     let op = command.op;
     if !op.flags().has(Flags::BLOCKING.and(Flags::WRITE)) {

@@ -15,7 +15,7 @@ use quorate_core::base::{SortedMap, SortedSet, level};
 use quorate_resp::batch::Args;
 use quorate_resp::waiting::{ANY_KIND, Contention, LISTED_BYTES_MAX, Notice, RENEW_MS, Status, hash};
 
-/// One client's keys and the name of its consumer group may take this much.
+/// The size limit of one client's entry, which holds its keys and the name of its consumer group.
 const WAITER_BYTES_MAX: usize = 4 << 10;
 
 struct Waiter<'a> {
@@ -27,7 +27,7 @@ struct Waiter<'a> {
 }
 
 impl<'a> Waiter<'a> {
-    /// `None` once its node has missed two renewals.
+    /// Decodes a waiter. Returns `None` once its node has missed two renewals.
     fn decode(state: &State, value: &'a [u8]) -> Option<Waiter<'a>> {
         let (mut header, rest) = value.split_at_checked(32)?;
         let [renewed, since, kind, length] = [(); 4].map(|()| header.get_u64_le());
@@ -75,7 +75,8 @@ pub(super) fn update(state: &mut State, notice: &Notice, group: &[u8]) {
     }
 }
 
-/// Examines one client for each that may be added.
+/// Removes one pseudo-randomly chosen client if it has expired. It is called once for each client that may be
+/// added.
 fn remove_expired(state: &mut State, draw: u64) {
     let drawn = fields(state).and_then(|all| all.items().get(draw.checked_rem(all.len() as u64)? as usize));
     let expired = drawn.filter(|field| Waiter::decode(state, field.value()).is_none());
@@ -84,7 +85,8 @@ fn remove_expired(state: &mut State, draw: u64) {
     }
 }
 
-/// Removes the clients of dead nodes, because they name consumer groups. It needs feature level 6.
+/// Removes all expired clients, such as those of dead nodes, because their entries contain the names of
+/// consumer groups. It needs feature level 6.
 pub(crate) fn remove_all_expired(state: &mut State) {
     let all = fields(state).map_or(&[][..], Fields::items).iter();
     let expired = all.filter(|field| Waiter::decode(state, field.value()).is_none());

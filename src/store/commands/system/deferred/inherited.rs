@@ -1,11 +1,16 @@
-//! The records of queued writes that a group has inherited in a resize, from feature level 6 on.
+//! Keeps queued writes from running twice after a resize, from feature level 6 on. The new groups inherit the
+//! old groups' records of which writes have run.
+//!
+//! A write's origin is the group for which it was queued. The field `floor` holds the lowest pending sequence
+//! number.
 //!
 //! ```text
 //! audit::PREFIX · F                            a hash: group u32 -> nothing, for each group whose keys have come here
 //! audit::PREFIX · f · origin u32 · queue u64   a hash: "floor" -> sequence u64; sequence u64 -> result
 //! ```
-//! The writes of one origin go to several groups side by side, and a later resize can merge those. So a highest sequence would not tell
-//! which writes have run. Those below the floor have, and those with a result.
+//! The writes of one origin go to several groups in parallel, and a later resize can merge those groups. So a
+//! highest sequence number would not tell which writes have run. A write has run if it is below the lowest
+//! pending sequence number, or has a result.
 
 use super::{DROPPED, FORGOTTEN, LAST, attempt, field, forget, last_of};
 use crate::commands::state::{Executor, State};
@@ -17,7 +22,7 @@ use quorate_resp::batch::Command;
 use quorate_resp::deferred::{DeferredHeader, HANDED_OVER, Outcome, Status};
 
 const MIN_PENDING: &[u8] = b"floor";
-/// A faulty node could name any number of queues.
+/// Limits the number of records, because a faulty node could name any number of queues.
 const RECORDS_MAX: usize = 1 << 14;
 
 fn ancestors_key() -> Vec<u8> {
@@ -39,7 +44,8 @@ fn fields<'s>(state: &'s State, key: &[u8]) -> impl Iterator<Item = (&'s [u8], &
     items.iter().map(|field| (field.name(), field.value()))
 }
 
-/// The key, the name and the value of each field that the groups which replace this one are to [`merge`].
+/// Returns the key, the name and the value of each field that the groups which replace this one must
+/// [`merge`].
 pub(crate) fn legacy(state: &State) -> Vec<[Vec<u8>; 3]> {
     if state.level < level::ATOMICITY {
         return Vec::new();
@@ -75,7 +81,8 @@ pub(crate) fn merge(state: &mut State, key: &[u8], name: &[u8], value: &[u8]) ->
     is_inherited
 }
 
-/// The encoded result of the first attempt, in this group or in those before it.
+/// Executes the write unless it has run in this group or in one that this group has replaced. Returns the
+/// encoded result of the first attempt.
 pub(super) fn run_once(
     state: &mut State,
     origin: GroupId,

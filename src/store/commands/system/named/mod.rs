@@ -1,15 +1,21 @@
-//! `ONCE`: executes a command that a client has named by (client id, sequence) at most once, and repeats its reply to retries.
+//! `ONCE`: executes a command at most once, and gives retries the same reply. The client names the command by
+//! its client id and a sequence number. The id contains its creation time.
 //!
-//! A group keeps one record per client (`records`), with the replies to its latest commands. Three rules refuse a retry whose reply is gone:
+//! A group keeps one record per client (`records`), with the replies to its latest commands. Each record has
+//! an owner, which is a user. Three rules refuse a retry whose reply is gone:
 //!
-//! 1. Sequences that are equal modulo `WINDOW` share a slot, whose sequence only rises. A lower one is refused.
-//! 2. A record expires `RETENTION_MS` after the client's last command, and never sooner after the time in its id. So an unknown client
-//!    whose id is younger than that has not lost a record to expiry. An older one is refused.
-//! 3. The eviction of a record raises its owner's horizon to the time in its id. An unknown client at or below the horizon is refused.
+//! 1. Sequence numbers that are equal modulo `WINDOW` share a slot, whose sequence number only rises. A lower
+//!    one is refused.
+//! 2. A record expires `RETENTION_MS` after the client's last command, and never earlier than that after the
+//!    id's creation time. So an unknown client whose id is younger than `RETENTION_MS` has not lost a record
+//!    to expiry. An older one is refused.
+//! 3. The eviction of a record raises its owner's *horizon* to the id's creation time. An unknown client that
+//!    was created at or before the horizon is refused.
 //!
 //! Front ends refuse a retry whose keys have passed to another class (`catalog::handovers`).
 //!
-//! Replies are replicated state. Every replica produces them in RESP3, from inputs that do not depend on which replica serves the client.
+//! Replies are replicated state. Every replica produces them in RESP3, from inputs that do not depend on
+//! which replica serves the client.
 
 pub(crate) mod records;
 mod resp2;
@@ -55,7 +61,8 @@ pub(crate) fn once(
     }
 }
 
-/// Under a new name, a command that has run would run again. Replicas compare replies, so lower feature levels keep their texts.
+/// Rewrites errors so that they do not advise a retry under a new name, which would run a completed command
+/// again. Replicas compare replies, so lower feature levels keep the old texts.
 fn with_safe_advice(error: CommandError) -> CommandError {
     match error {
         CommandError::SequenceReused { sequence } => CommandError::text(format!(
@@ -89,13 +96,15 @@ fn run(
     if name.is_probe(state.level) {
         return Err(probe(state, &name, &inner).unwrap_or_else(|error| error));
     }
-    // A reply can hold more than the command names, so a restricted user must not get one that was made for somebody else.
+    // A reply can hold more than the keys that the command names, so a restricted user must not get a reply
+    // that was made for another user.
     let user = state.entry.access.scope.as_ref().map_or(0, |scope| scope.fingerprint);
     let (context, level) = (state.entry.staged.unwrap_or(0) ^ user, state.level);
     let (fingerprint, is_same) = recognize(&inner, context, name.owner(level), level);
     if let Mode::Record(reply) = &mut state.entry.mode {
         let reply = std::mem::take(reply);
-        // The command has run, so the client gets its reply even if the name has expired meanwhile.
+        // The command has run, so the client gets its reply even if its client id or sequence number has
+        // expired meanwhile.
         if !is_transient(&reply) && matches!(records::look_up(state, &name), Ok(Lookup::New)) {
             records::put(state, &name, Recorded { sequence: name.sequence, fingerprint, reply: &reply });
         }
@@ -120,7 +129,8 @@ fn run(
     if REPLIES_MADE_MAX <= state.entry.named_reply_bytes {
         return Err(CommandError::RepliesTooLong { limit: REPLIES_MADE_MAX });
     }
-    // Only the client's node executes the unnamed reads of the batch, and they advance the generator.
+    // Seed the random generator anew. Reads without `ONCE` in the same batch advance it, and only the
+    // client's node executes those.
     state.entry.prng = Prng::from_seed(state.now.0 ^ name.sequence.rotate_left(32));
     let mut made = Replies::default();
     match with_resp3_steps(&inner) {
@@ -137,17 +147,20 @@ fn run(
     send(&without_abort(made.bytes, level), &inner)
 }
 
-/// The fingerprint that is recorded for a command, and a test of whether a recorded one is that of an earlier attempt. The owner tells a
-/// user from all others, and from a deleted one of its name.
+/// Returns the fingerprint to record for a command, and a test of whether a recorded fingerprint belongs to
+/// an earlier attempt of it. `owner` distinguishes a user from all others, including a deleted user of the
+/// same name.
 fn recognize(command: &Command<'_>, context: u64, owner: Owner, level: u64) -> (u64, impl Fn(u64) -> bool) {
     let at = move |level| fingerprint(command, level) ^ context;
     let owned = at(level) ^ u64::from(owner.0);
-    // The level may have risen since the first attempt, and a front end that has not seen that yet names no owner.
+    // The feature level may have risen since the first attempt, and a front end that has not seen that yet
+    // sends no owner.
     let ignored = if level::ATOMICITY <= level && owner == Owner::NONE { Owner::MASK } else { 0 };
     (owned, move |first| (first ^ owned) & !ignored == 0 || (level::GROUPS..level).any(|it| first == at(it)))
 }
 
-/// The error for an attempt that a front end has refused: that refusal, unless an earlier attempt has run.
+/// Returns the error for an attempt that a front end has refused. That is the front end's refusal, unless an
+/// earlier attempt has run.
 fn probe(state: &State, name: &Name<'_>, exec: &Command<'_>) -> Result<CommandError, CommandError> {
     let mut steps = Frames::new(exec.args().nth(1).unwrap_or_default());
     let refusal = steps.next().and_then(|literal| literal.args().next()).ok_or(CommandError::Syntax)?;
@@ -166,7 +179,8 @@ fn probe(state: &State, name: &Name<'_>, exec: &Command<'_>) -> Result<CommandEr
     }))
 }
 
-/// A group that has handed its keys over does not know whether a transaction has run in their new group.
+/// Turns an `EXECABORT` that a `TRYAGAIN` has caused into that `TRYAGAIN`. A group that has handed its keys
+/// over does not know whether the transaction has run in their new group.
 fn without_abort(reply: Vec<u8>, level: u64) -> Vec<u8> {
     match reply.strip_prefix(ABORTED_BECAUSE).filter(|cause| cause.starts_with(b"TRYAGAIN ")) {
         Some(cause) if level::ATOMICITY <= level => [b"-", cause].concat(),
@@ -174,13 +188,15 @@ fn without_abort(reply: Vec<u8>, level: u64) -> Vec<u8> {
     }
 }
 
-/// Whether the reply says that nothing ran and that a later attempt may succeed. It is not recorded.
+/// Whether the reply says that nothing ran and that a later attempt may succeed. Such a reply is not
+/// recorded.
 fn is_transient(reply: &[u8]) -> bool {
     let cause = reply.strip_prefix(ABORTED_BECAUSE).or(reply.strip_prefix(b"-"));
     cause.is_some_and(|cause| cause.starts_with(b"TRYAGAIN ") || cause.starts_with(b"OOM "))
 }
 
-/// A copy of an `EXEC` whose steps reply in RESP3. `None` for any other command, and for one that `EXEC` will refuse.
+/// Returns a copy of an `EXEC` whose steps reply in RESP3. Returns `None` for any other command, and for a
+/// malformed `EXEC`, which will be refused.
 fn with_resp3_steps(command: &Command<'_>) -> Option<Vec<u8>> {
     if command.op != Op::Exec {
         return None;
@@ -200,11 +216,13 @@ fn with_resp3_steps(command: &Command<'_>) -> Option<Vec<u8>> {
     steps.is_clean().then_some(frame)
 }
 
-/// Detects the reuse of a sequence for another command. It omits what differs between connections: the protocol version, the watch,
-/// the replies that a front end has made for local commands, and the chunks of large values. The front end hashes those values.
+/// Hashes a command, to detect the reuse of a sequence number for another command. The hash omits whatever
+/// differs between connections: the protocol version, the watch, the replies that a front end has made for
+/// local commands, and the chunks of large values. The front end hashes those values.
 ///
-/// Whether a command is staged depends on the partitions, which can change before a retry. So from feature level 5 on, the values that an
-/// upload would put into chunks are hashed as the front end does it.
+/// Whether a command is uploaded in chunks depends on the partitions, which can change before a retry. So
+/// from feature level 5 on, the values that an upload would put into chunks are hashed in the same way as in
+/// the front end.
 fn fingerprint(command: &Command<'_>, level: u64) -> u64 {
     let (mut hasher, mut large) = (blake3::Hasher::new(), None::<Box<blake3::Hasher>>);
     let mut add = |opcode: u8, args: &mut dyn Iterator<Item = (&[u8], bool)>| {

@@ -1,5 +1,10 @@
-//! The records of named commands. They are entries of the key table under reserved keys, so snapshots, digests, state transfer, expiry and
-//! the memory quota cover them. Clients can neither list nor address these keys.
+//! Stores the per-client records in which `ONCE` keeps the replies to recent commands. They are entries of
+//! the key table under reserved keys, so snapshots, digests, state transfer, expiry and the memory quota
+//! cover them. Clients can neither list nor address these keys.
+//!
+//! A record's *owner* is the user who first used its client id. Each owner has its own limits, and evicts
+//! only its own records. An owner's *horizon* is the newest creation time of a client id whose record was
+//! evicted.
 //!
 //! ```text
 //! PREFIX · client id          a hash: slot u8 -> sequence u64 · fingerprint u64 · reply in RESP3, or nothing if it is not kept
@@ -7,8 +12,6 @@
 //! PREFIX                      a string: the horizon u64 of the records without an owner, which holds for all clients
 //! PREFIX · 0xff · owner u32   a string: the horizon u64 of that owner
 //! ```
-//! A record belongs to the user who has first used its id. Each owner has limits of its own, and evicts only its own records.
-//!
 //! Changing a limit of this module needs a new feature level.
 
 use crate::commands::state::memory::running_chunks;
@@ -30,15 +33,18 @@ use quorate_resp::named::{AHEAD_MS_MAX, CLIENT_ID_BYTES_MAX, ClientId, Name, Own
 pub(crate) const WINDOW: u64 = 128;
 /// A record expires this long after the last command of its client.
 pub(crate) const RETENTION_MS: u64 = 10 * 60 * 1000;
-/// The records of one owner in a group. Beyond either limit its least recently used one is evicted.
+/// The limits on one owner's records in a group. Beyond either limit, the owner's least recently used record
+/// is evicted.
 const RECORDS_MAX: usize = 65_536;
 const BYTES_MAX: u64 = 64 << 20;
-/// They take at most this fraction of a memory quota.
+/// One owner's records take at most a memory quota divided by this number.
 const QUOTA_DIVISOR: u64 = 8;
-/// While all owners together have more than this many times those limits, each may keep only the following fraction of them.
+/// While all owners together exceed those limits `CROWDED_FACTOR` times, each owner's limits are divided by
+/// `CROWDED_DIVISOR`.
 const CROWDED_FACTOR: u64 = 4;
 const CROWDED_DIVISOR: u64 = 16;
-/// The record of one client. Beyond it, or beyond half of its owner's limit, its oldest long replies are dropped.
+/// The size limit of one client's record. Beyond it, or beyond half of the owner's limit, the record's oldest
+/// long replies are dropped.
 const CLIENT_BYTES_MAX: u64 = 4 << 20;
 /// A reply of at most this length is never dropped.
 const SHORT_REPLY_BYTES: usize = 64;
@@ -77,7 +83,7 @@ pub(crate) fn flush_others(state: &mut State) {
         let place = state.table.place(&key);
         kept.push((place, state.table.take(place, &key).expect("the index lists only existing records")));
     }
-    // Later steps of a staged transaction still refer to the chunks of its upload.
+    // Later steps of an uploaded transaction still refer to the chunks of its upload.
     let chunks = running_chunks(state).parts().map(|part| chunks::chunk_key(part.chunk).to_vec());
     let staged: Vec<Vec<u8>> = chunks.chain(state.entry.upload.clone()).collect();
     for key in staged {
@@ -92,17 +98,17 @@ pub(crate) fn flush_others(state: &mut State) {
     }
     let next_chunk = blob::next_id(state);
     state.table.clear();
-    // A reader may still hold a reference, so no id may be used again.
+    // A reader may still hold a reference to a chunk, so no chunk id may be used again.
     next_chunk.into_iter().for_each(|id| blob::set_next_id(state, id));
     kept.into_iter().for_each(|(place, record)| state.table.insert(place, record));
 }
 
-/// The outcome of one named command.
+/// The recorded outcome of one `ONCE` command.
 #[derive(Clone, Copy)]
 pub(super) struct Recorded<'a> {
     pub sequence: u64,
     pub fingerprint: u64,
-    /// Empty if it was too long to keep.
+    /// Empty if the reply was too long to keep.
     pub reply: &'a [u8],
 }
 
@@ -150,7 +156,8 @@ fn horizon_at(state: &State, key: &[u8]) -> Option<Stamp> {
     Some(Stamp(u64::from_le_bytes(state.look_string(key).ok()??.try_into().ok()?)))
 }
 
-/// The newest creation time of an evicted client that may have been this owner's. A client without an owner may have been anyone's.
+/// Returns the newest creation time of an evicted client that may have belonged to this owner. A client
+/// without an owner may have belonged to any.
 fn horizon(state: &State, owner: Owner) -> Option<Stamp> {
     let own = |owner| horizon_at(state, &horizon_key(owner));
     match owner {
@@ -169,7 +176,8 @@ pub(crate) fn newest_client(state: &State) -> Stamp {
     times.filter(|time| time.0 <= state.now.0.saturating_add(AHEAD_MS_MAX)).max().unwrap_or_default()
 }
 
-/// The owner of a client's record after a command of `sender`, and whether that is another user.
+/// Returns the owner that a client's record has after a command of `sender`, and whether that owner is
+/// another user.
 fn owner_after(state: &State, key: &[u8], sender: Owner) -> (Owner, bool) {
     match state.look(key).map_or(Owner::NONE, owner_of) {
         Owner::NONE => (sender, false),
@@ -177,10 +185,12 @@ fn owner_after(state: &State, key: &[u8], sender: Owner) -> (Owner, bool) {
     }
 }
 
-/// Fails if the group cannot tell whether the command has been executed.
+/// Looks for the result of an earlier attempt. Fails if the group cannot tell whether the command has been
+/// executed.
 pub(super) fn look_up<'s>(state: &'s State, name: &Name<'_>) -> Result<Lookup<'s>, CommandError> {
     let (now, created, sequence) = (state.now.0, name.client.created, name.sequence);
-    // Even if it has a record: below feature level 3 a client could write one, and its deadline would overflow.
+    // Refuse an id from the future even if it has a record. Below feature level 3 a client could write such a
+    // record, and its deadline would overflow.
     if now.saturating_add(AHEAD_MS_MAX) < created.0 {
         return Err(CommandError::ClientAhead { created: created.0, now, limit: AHEAD_MS_MAX });
     }
@@ -268,7 +278,7 @@ pub(crate) fn drop_replies(state: &mut State) {
     }
 }
 
-/// Returns false if there is no long reply.
+/// Drops the oldest long reply of a record. Returns false if there is none.
 fn drop_oldest_long_reply(state: &State, fields: &mut Fields) -> bool {
     let results = fields.items().iter().filter_map(|field| {
         Recorded::decode(field.value()).filter(|result| field.name() == slot(result.sequence))
@@ -290,14 +300,16 @@ fn evict(state: &mut State, owner: Owner, spared: &[u8]) -> bool {
     state.table.remove(state.table.place(&key), &key);
     let created = ClientId::parse(&key[PREFIX.len()..]).map(|client| client.created).filter(|_| is_client);
     if let Some(created) = created.filter(|created| horizon_at(state, &own_horizon) < Some(*created)) {
-        // From its deadline on, the age of the id refuses the same clients.
+        // The horizon can expire at this deadline, because from then on the same clients are refused for the
+        // age of their ids.
         let deadline = Stamp(created.0.saturating_add(RETENTION_MS).min(i64::MAX as u64));
         state.put_string(state.table.place(&own_horizon), &own_horizon, &created.0.to_le_bytes(), deadline);
     }
     true
 }
 
-/// Adds a result from another group, or its horizon. Both begin with a number, and the higher one wins.
+/// Merges in a result or a horizon from another group. A result begins with its sequence number and a horizon
+/// is a time, and the higher number wins.
 pub(crate) fn merge(state: &mut State, (key, deadline): (&[u8], Stamp), slot: &[u8], value: &[u8]) {
     let (place, number) = (state.table.place(key), |mut bytes: &[u8]| bytes.try_get_u64_le().ok());
     if is_horizon(key) {

@@ -44,8 +44,9 @@ pub(super) fn convert_streams(mut reply: &[u8], out: &mut Vec<u8>) {
     out.raw(reply);
 }
 
-/// Converts one scalar or the header of one aggregate, and returns what follows it. Results are replicated, so it must go on
-/// accepting what `read::item` refuses: unknown lines, and strings without a line end.
+/// Converts one scalar or the header of one aggregate, and returns the remaining bytes. Results are
+/// replicated, so this must keep accepting input that `read::item` refuses: unknown lines, and strings
+/// without a line end.
 fn convert_first<'a>(reply: &'a [u8], out: &mut Writer<'_>) -> Option<&'a [u8]> {
     let (line, mut rest) = split_line(reply).filter(|(line, _)| matches!(line, [_, .., b'\r', b'\n']))?;
     let (kind, head) = Item::header(line).map_or((Kind::Status, line), |(item, _)| (item.kind, item.bytes));

@@ -58,7 +58,8 @@ fn convert_steps(exec: &Command<'_>, level: u64, replies: &[&[u8]], out: &mut Ve
     }
 }
 
-/// The total, and then the key, score and fields of each result. `None` for an error.
+/// Flattens a search reply into the total, followed by the key, score and fields of each result. Returns
+/// `None` for an error.
 fn flatten_results(reply: &[u8]) -> Option<Vec<u8>> {
     let [.., results, _, total, _, _] = entries(reply)?[..] else { return None };
     let mut flat = vec![total];
@@ -68,7 +69,7 @@ fn flatten_results(reply: &[u8]) -> Option<Vec<u8>> {
     Some(array_of(&flat))
 }
 
-/// In RESP2, the flags of a field directly follow its other properties.
+/// Flattens an `FT.INFO` reply. In RESP2, the flags of a field directly follow its other properties.
 fn flatten_flags(reply: &[u8]) -> Option<Vec<u8>> {
     let flatten = |field: &[u8]| match &entries(field)?[..] {
         [properties @ .., _, flags] => Some(array_of(&[properties, &elements(flags)?].concat())),

@@ -1,8 +1,10 @@
-//! Frees the chunks that nothing refers to, in bounded steps and by log time, so that all replicas free the same ones.
+//! Garbage collects the chunks of large values. It works in bounded steps and by log time, so that all
+//! replicas free the same chunks.
 //!
-//! A reply holds only a reference, and the front end fetches the chunks afterwards. So the chunks of a value that is replaced or deleted
-//! get a *hold* for [`GRACE_MS`], and a front end with a slow client renews a hold of its own. Held chunks do not count against the
-//! memory limit, or `DEL` would not make space at once. They have a limit of their own instead.
+//! A reply holds only a reference, which lists a value's chunks, and the front end fetches the chunks
+//! afterwards. So the chunks of a value that is replaced or deleted get a *hold*, which keeps them for
+//! [`GRACE_MS`], and a front end with a slow client renews its own hold. Held chunks do not count against the
+//! memory limit, or `DEL` would not free space at once. They have a separate limit instead.
 
 use super::CHUNK_BYTES;
 use crate::commands::reply::Reply;
@@ -15,14 +17,15 @@ use quorate_core::limits::LARGE_VALUE_BYTES_MAX;
 use quorate_resp::batch::Args;
 use quorate_resp::blob::{GRACE_MS, HOLD_MS, Part, Reference};
 
-/// Beyond this, the holds that expire first are dropped.
+/// The limit on the bytes of held chunks. Beyond it, the holds that expire first are dropped.
 const HELD_BYTES_MAX: u64 = 2 * LARGE_VALUE_BYTES_MAX as u64 + (1 << 20);
-/// The chunks that one step frees, in addition to as many as were created since the last.
+/// The number of chunks that one step frees, in addition to as many as were created since the last step.
 const FREED_PER_STEP: usize = 128;
-/// An entry looks for abandoned chunks whenever it has created this many, which is up to 32 MiB.
+/// A log entry looks for unreferenced chunks whenever it has created this many, which is up to 32 MiB.
 const UNCHECKED_MAX: usize = 512;
 
-/// Call it whenever an entry has stopped changing records: no snapshot or digest may begin in between.
+/// Does one step of garbage collection. Call it whenever a log entry has finished changing records, before
+/// any snapshot or digest begins.
 #[inline]
 pub(crate) fn step(state: &mut State) {
     if state.table.blobs().is_active() {
@@ -30,7 +33,8 @@ pub(crate) fn step(state: &mut State) {
     }
 }
 
-/// Call it after each command of a batch, a transaction or a script, so that the chunks that they abandon do not pile up.
+/// Call it after each command of a batch, a transaction or a script, so that unreferenced chunks do not pile
+/// up.
 #[inline]
 pub(crate) fn after_command(state: &mut State) {
     if UNCHECKED_MAX <= state.table.blobs_mut().recent_mut().unchecked {
@@ -38,7 +42,8 @@ pub(crate) fn after_command(state: &mut State) {
     }
 }
 
-/// Saves memory without changing what the entry's collection will do. No reader knows of a chunk before its entry has ended.
+/// Packs the entry's new chunks that are already unused. This saves memory without changing the result of the
+/// entry's garbage collection. No reader knows of a chunk before its entry has ended.
 #[cold]
 fn pack(state: &mut State) {
     let mut recent = state.table.blobs_mut().take_recent();
@@ -78,11 +83,11 @@ fn collect(state: &mut State) {
         state.table.remove(state.table.place(&key), &key);
     }
     recent.packed.unpack(&mut state.table);
-    // Restored chunks are not new.
+    // Unpacked chunks do not count as newly created.
     state.table.blobs_mut().recent_mut().created = 0;
 }
 
-/// Cuts the dead ends off some chunks, from feature level 6 on.
+/// Truncates some chunks whose last bytes belong to no value, from feature level 6 on.
 pub(crate) fn trim(state: &mut State) {
     for (chunk, len) in Vec::from_iter(state.table.blobs().overlong().take(FREED_PER_STEP)) {
         let (key, used) = (chunk_key(chunk), super::copy(&state.table, Part { chunk, len }));
@@ -98,7 +103,7 @@ pub(crate) fn hold(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>)
     Ok(())
 }
 
-/// All readers of one version share a hold.
+/// Creates or extends the hold of a reference. All readers of one version of a value share a hold.
 fn put_hold(state: &mut State, reference: &[u8], duration_ms: u64) {
     let key = [&PREFIX[..], &[HOLD], &blake3::hash(reference).as_bytes()[..16]].concat();
     let deadline = Stamp(state.now.0.saturating_add(duration_ms).min(i64::MAX as u64));

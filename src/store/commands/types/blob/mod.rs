@@ -1,10 +1,13 @@
-//! Large values. A [`Value`] reads one, and a [`Builder`] makes one.
+//! Stores large values in chunks. A [`Value`] reads a value, and a [`Builder`] makes one.
 //!
-//! The bytes lie in *chunks*: hidden records of at most 64 KiB, which are spread over the buckets like any keys. So snapshots, digests
-//! and state transfer keep their bounded steps. A string or a field holds only a *reference*, the list of its chunks (`resp::blob`).
+//! *Chunks* are hidden records of at most 64 KiB, which are spread over the buckets like any keys. So each
+//! step of a snapshot, digest or state transfer stays bounded. A string or a field holds only a *reference*,
+//! the list of its chunks (`resp::blob`). A *part* is one item of that list, and a *window* is a byte range
+//! of a reference.
 //!
-//! The bytes that a reference covers never change, and a chunk's id is never reused. A reference therefore names one version of a value,
-//! and copies share their chunks. The table counts the references to each chunk (`index`), and `collect` frees the unused ones.
+//! The bytes that a reference covers never change, and a chunk's id is never reused. A reference therefore
+//! identifies one version of a value, and copies share their chunks. The table counts the references to each
+//! chunk (`index`), and `collect` frees the unused ones.
 //!
 //! ```text
 //! PREFIX                          the next chunk id, in a record of `Kind::Counter`
@@ -30,7 +33,7 @@ use quorate_resp::batch::{Args, Command};
 pub(crate) use quorate_resp::blob::CHUNK_BYTES;
 use quorate_resp::blob::{Part, Reference, Window, is_reference, mark_values};
 
-/// The one field of the counter.
+/// The only field of the record that holds the next chunk id.
 const NEXT_ID: &[u8] = b"next";
 
 /// A stored value or an argument, large or not.
@@ -54,7 +57,8 @@ impl<'a> Value<'a> {
             Value::Large(reference) => reference.len(),
         }
     }
-    /// The piece at `index`, or `None` after the last. All but the last have `CHUNK_BYTES`, except in a string that was edited.
+    /// Returns the chunk at `index`, or `None` after the last. All but the last have `CHUNK_BYTES`, except in
+    /// a string that was edited.
     pub fn chunk(self, table: &'a Table, index: usize) -> Option<&'a [u8]> {
         match self {
             Value::Inline(bytes) => bytes.chunks(CHUNK_BYTES).nth(index),
@@ -70,13 +74,14 @@ impl<'a> Value<'a> {
     }
 }
 
-/// Makes a value from left to right. Its chunks may be collected after the command unless a record refers to them by then.
+/// Builds a value from left to right. Its chunks may be garbage collected after the command unless a record
+/// refers to them by then.
 ///
 /// Invariant: two neighbouring parts together exceed a chunk, which bounds the length of a reference.
 #[derive(Default)]
 pub(crate) struct Builder {
     parts: Vec<Part>,
-    /// The bytes after the parts; fewer than a chunk.
+    /// The bytes after the parts. They are shorter than a chunk.
     tail: Vec<u8>,
 }
 
@@ -95,7 +100,7 @@ impl Builder {
             bytes = rest;
         }
     }
-    /// All full chunks of zeros are one chunk.
+    /// Appends `count` zero bytes. All full chunks of zeros share one stored chunk.
     pub fn push_zeros(&mut self, state: &mut State, count: usize) {
         static ZEROS: [u8; CHUNK_BYTES] = [0; CHUNK_BYTES];
         let first = count.min((CHUNK_BYTES - self.tail.len()) % CHUNK_BYTES);
@@ -126,7 +131,7 @@ impl Builder {
             (skip, left) = (0, left - len);
         }
     }
-    /// What to store as a string or a field: a reference, or the bytes themselves if they are few.
+    /// Returns the bytes to store as a string or a field: a reference, or the value itself if it is short.
     pub fn finish(mut self, state: &mut State) -> Vec<u8> {
         if self.parts.is_empty() && !is_reference(&self.tail) {
             return self.tail;
@@ -143,7 +148,7 @@ impl Builder {
             self.parts.push(part);
         }
     }
-    /// Turns the tail into a part, or into the end of the last one if it fits.
+    /// Stores the tail as a new part, or appends it to the last part if it fits.
     fn flush(&mut self, state: &mut State) {
         if self.tail.is_empty() {
             return;
@@ -157,7 +162,8 @@ impl Builder {
     }
 }
 
-/// Appends to a part. Its chunk grows in place if it ends there, because other references cover only the bytes that it had.
+/// Appends to a part. If the part covers its whole chunk, the chunk grows in place. That is safe because
+/// other references cover only the chunk's old bytes.
 fn extend(state: &mut State, part: Part, more: &[u8]) -> Part {
     if chunk(&state.table, part.chunk).is_none_or(|bytes| bytes.len() != part.len) {
         return put_chunk(state, &[&copy(&state.table, part), more].concat());
@@ -178,7 +184,7 @@ pub(crate) fn read(table: &Table, part: Part) -> Option<&[u8]> {
     chunk(table, part.chunk)?.get(..part.len)
 }
 
-/// The bytes of a window, in pieces. `None` if a chunk is gone.
+/// Returns the bytes of a window, as one slice per chunk. Returns `None` if a chunk is gone.
 pub(crate) fn pieces<'t>(table: &'t Table, window: Window<'_>) -> Option<Vec<&'t [u8]>> {
     let window = window.slice(0, window.len);
     let (mut skip, mut left) = (window.skip, window.len);
@@ -203,7 +209,7 @@ pub(crate) fn put_chunk(state: &mut State, bytes: &[u8]) -> Part {
     Part { chunk: id, len: bytes.len() }
 }
 
-/// `None` if the group has never had a chunk.
+/// Returns the next chunk id, or `None` if the group has never had a chunk.
 pub(crate) fn next_id(state: &State) -> Option<u64> {
     let fields = state.look_object(PREFIX, Kind::Counter).ok()??;
     Some(u64::from_le_bytes(fields.get(state.table.field_mark(NEXT_ID), NEXT_ID)?.try_into().ok()?))
@@ -216,7 +222,8 @@ pub(crate) fn set_next_id(state: &mut State, id: u64) {
     state.put_object_field(PREFIX, Kind::Counter, NEXT_ID, &id.to_le_bytes());
 }
 
-/// Fails if a client's value could be taken for a reference. `upload` has checked those of a staged command.
+/// Fails if a client's value could be mistaken for a reference. `upload` has already checked the values of an
+/// uploaded command.
 #[inline(always)]
 pub(crate) fn admit(state: &State, command: &Command<'_>) -> Outcome {
     let is_forged = command.op.may_grow()

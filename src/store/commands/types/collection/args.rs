@@ -1,4 +1,5 @@
-//! Arguments that several collection commands have, with Redis's errors.
+//! Parses arguments that several collection commands have, with Redis's errors. A rank is the position of an
+//! entry, counted from 0.
 
 use crate::commands::types::strings::next;
 use crate::error::{CommandError, Outcome};
@@ -13,12 +14,12 @@ pub(crate) fn is(arg: &[u8], keyword: &str) -> bool {
     arg.eq_ignore_ascii_case(keyword.as_bytes())
 }
 
-/// Whether an argument is the second of two keywords.
+/// Whether an argument is the second of two keywords. Fails if it is neither.
 pub(crate) fn is_second(arg: &[u8], [first, second]: [&str; 2]) -> Result<bool, CommandError> {
     if is(arg, first) || is(arg, second) { Ok(is(arg, second)) } else { Err(CommandError::Syntax) }
 }
 
-/// An integer of at least `min`. Any other text gets `error`.
+/// Parses an integer of at least `min`. Any other text gives `error`.
 pub(crate) fn at_least(text: &[u8], min: i64, error: &'static str) -> Result<usize, CommandError> {
     let number = parse_i64(text).filter(|number| min <= *number);
     number.map(|number| number as usize).ok_or(CommandError::text(error))
@@ -44,19 +45,19 @@ pub(crate) fn or_unlimited(limit: usize) -> usize {
     if limit == 0 { usize::MAX } else { limit }
 }
 
-/// An integer whose sign has a meaning of its own, so that it must have a negation.
+/// Parses an integer whose sign selects a mode. `i64::MIN` is refused, because it cannot be negated.
 pub(crate) fn signed(text: &[u8]) -> Result<i64, CommandError> {
     const RANGE: &str =
         "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807";
     Some(integer(text)?).filter(|number| *number != i64::MIN).ok_or(CommandError::text(RANGE))
 }
 
-/// The error for a command that has more arguments than its row in the command table can tell.
+/// The error for too many arguments, for a command whose arity in the command table has no upper limit.
 pub(crate) fn too_many(op: Op) -> CommandError {
     CommandError::Arity(op.name().to_ascii_lowercase())
 }
 
-/// The rank that an index names. A negative index counts from the end.
+/// Converts an index to a rank, if it is in range. A negative index counts from the end.
 pub(crate) fn rank(index: i64, len: usize) -> Option<usize> {
     usize::try_from(if index < 0 { index + len as i64 } else { index }).ok().filter(|rank| *rank < len)
 }
@@ -84,7 +85,7 @@ pub(crate) fn check_timeout(text: &[u8]) -> Outcome {
     }))
 }
 
-/// The keys of `BLPOP` or `BZPOPMIN`, which a timeout follows.
+/// Returns the keys of `BLPOP` or `BZPOPMIN`, and checks the timeout that follows them.
 pub(crate) fn keys_before_timeout(args: Args<'_>) -> Result<Take<Args<'_>>, CommandError> {
     let (count, timeout) = args.clone().enumerate().last().ok_or(CommandError::Syntax)?;
     check_timeout(timeout)?;
@@ -94,7 +95,7 @@ pub(crate) fn keys_before_timeout(args: Args<'_>) -> Result<Take<Args<'_>>, Comm
 /// `[timeout] numkeys key... end [COUNT count]`
 pub(crate) struct MultiPop<'a> {
     pub keys: Take<Args<'a>>,
-    /// Whether the end is the second of the two keywords.
+    /// Whether `end` is the second of the two keywords, such as `RIGHT` or `MAX`.
     pub is_last: bool,
     pub count: usize,
 }

@@ -1,6 +1,10 @@
-//! [`Editor`]: changes a collection. Each call descends to one leaf, and updates, splits or merges the nodes on its way back.
+//! [`Editor`]: changes the B+ trees of a collection. Each call descends to one leaf, and updates, splits or merges the nodes on its way back.
 //!
-//! Every change ends with an update of the key's own record, so watches see it. A call that changes nothing updates nothing.
+//! The roots are in the key's record, and every other node is a *page*, a hidden record of its own. A *rank*
+//! is the position of an entry in its tree.
+//!
+//! Every change ends with an update of the key's record, so that `WATCH` sees it. A call that changes nothing
+//! updates nothing.
 
 use super::pass::{self, Span, Subject};
 use crate::commands::state::State;
@@ -16,14 +20,16 @@ use quorate_resp::blob::{Reference, is_reference};
 use quorate_resp::events::Class;
 use std::ops::Range;
 
-/// The collection at a key. The first change creates the key, and only `finish` and `clear` delete it.
+/// Changes the collection at a key. The first change creates the key, and only `finish` and `clear` delete
+/// it.
 pub(crate) struct Editor<'a> {
     pub state: &'a mut State,
     record: Locator<'a>,
     kind: Type,
     /// The collection's id.
     id: u64,
-    /// What the next update of the key's record must add to its `page_bytes`, and to its `longest`.
+    /// The amount that the next update of the key's record must add to its `page_bytes`. That update also
+    /// raises its `longest` to `longest`.
     page_growth: i64,
     longest: usize,
 }
@@ -48,7 +54,7 @@ enum Splice<'e> {
     Remove(Range<usize>),
 }
 
-/// What a parent must know of a child that has changed.
+/// The new entry count of a changed child, and the repair that its parent must make.
 #[derive(Clone, Copy)]
 struct Changed {
     total: usize,
@@ -78,7 +84,7 @@ impl<'a> Editor<'a> {
         let record = Locator::new(&mut state.table, place, key);
         Ok(Editor { state, record, kind, id, page_growth: 0, longest: 0 })
     }
-    /// Like `open`, for a key that the command has settled.
+    /// Like `open`, for a key that the command has already looked up, and removed if it had expired.
     pub fn reopen(state: &'a mut State, record: Locator<'a>, kind: Type) -> Result<Editor<'a>, CommandError> {
         let id = record
             .find(&state.table)
@@ -87,7 +93,7 @@ impl<'a> Editor<'a> {
             .map_or(0, |found| found.id);
         Ok(Editor { state, record, kind, id, page_growth: 0, longest: 0 })
     }
-    /// Deletes the key, whatever its type, for a new collection.
+    /// Deletes the key, whatever its type, and opens a new, empty collection there.
     pub fn replacing(state: &'a mut State, key: &'a [u8], kind: Type) -> Editor<'a> {
         let place = state.table.place(key);
         if state.table.peek(place, key).is_some() {
@@ -112,7 +118,8 @@ impl<'a> Editor<'a> {
     pub fn scan(&mut self, span: Span, visit: impl FnMut(Reader<'_>, Entry<'_>) -> bool) -> Span {
         pass::scan(self.state, Subject::Key(self.record.key), span, visit)
     }
-    /// A loop that may read pages without changing any calls this in each round.
+    /// Lets the table evict loaded pages. A loop that may read pages without changing any calls this in each
+    /// iteration.
     #[inline]
     pub fn relieve(&mut self) {
         self.state.table.relieve();
@@ -131,14 +138,15 @@ impl<'a> Editor<'a> {
         });
         is_new
     }
-    /// Like `put`, but spares the descent if `leaf`, a page of this tree, holds the key and has space.
+    /// Like `put`, but skips the descent if `leaf`, a page of this tree, holds the key and has space.
     pub fn put_near(&mut self, leaf: Option<Address>, tree: usize, key: Key<'_>, value: &[u8]) {
         if let Some(leaf) = leaf
             && let Some((node, index)) = leaf.find(&self.state.table, key)
             && node.has_space(node.entry(index).value.len(), value.len())
         {
             self.splice(At::Page(leaf), Splice::Replace(index, Entry { key, value }));
-            // The only user is a hidden collection, which nobody watches.
+            // The record need not be updated otherwise, because the only caller edits a hidden collection,
+            // which no client watches.
             if self.page_growth != 0 {
                 self.update(|_| ());
             }
@@ -194,8 +202,9 @@ impl<'a> Editor<'a> {
         self.id = 0;
     }
 
-    /// Erases what removed entries have left in the branches above the leaf that covers `key`: the unused key of each first child and,
-    /// with `renews_bound`, the separator before the leaf. No node grows, and no entry moves.
+    /// Erases the remains of removed entries from the branches above the leaf that covers `key`: the unused
+    /// key of each first child and, with `renews_bound`, the separator before the leaf. No node grows, and no
+    /// entry moves.
     pub fn renew_branches(&mut self, tree: usize, key: Key<'_>, renews_bound: bool) {
         let Some(path) = self.read().tree(tree).path_to(key) else { return };
         let (mut at, mut edits) = (At::Root(tree), Vec::new());
@@ -350,7 +359,8 @@ impl<'a> Editor<'a> {
         } else {
             let sibling = if index + 1 < node.len() { index + 1 } else { index.checked_sub(1)? };
             let total = count + node.child(sibling).count;
-            // This spares a queue two look-ups for each pop from its first leaf.
+            // This check saves a list that is used as a queue two page look-ups for each pop from its first
+            // leaf.
             if node.height() == 1 && ENTRIES_MAX * 3 / 4 < total {
                 return None;
             }
@@ -379,7 +389,8 @@ impl<'a> Editor<'a> {
         }
     }
 
-    /// The large values of a node stay counted while the editor moves the node. So this and `take_page` undo what the table counts.
+    /// Stores a node as a new page. The references to a node's large values stay counted while the editor
+    /// moves the node. So this and `take_page` cancel the change that the table makes to those counts.
     fn create_page(&mut self, node: Node) -> Child {
         self.state.measure(node.moving_work());
         let table = &mut self.state.table;

@@ -1,11 +1,12 @@
-//! What the commands on lists, sets, sorted sets, streams and large hashes share.
+//! Code that the commands on *collections* share: lists, sets, sorted sets, streams and large hashes.
 //!
-//! A small collection is one record. Beyond 128 elements or 8 KiB, a collection becomes a tree of *pages* of about that size. A write
-//! changes only the pages on one path through the tree, and a snapshot, a digest or a state transfer handles a few pages at a time. A hash
-//! gets pages beyond 128 fields, or beyond 256 KiB in several fields.
+//! A small collection is one record. Beyond 128 elements or 8 KiB, a collection becomes a tree of *pages* of
+//! about that size. A write changes only the pages on one path through the tree, and a snapshot, a digest or
+//! a state transfer handles a few pages at a time. A hash gets pages beyond 128 fields, or beyond 256 KiB in
+//! several fields.
 //!
-//! A large hash that was written below feature level 3 stays one record until a field of it is set. That one write moves all its fields
-//! into pages, and takes time in proportion to their number.
+//! A large hash that was written below feature level 3 stays one record until a field of it is set. That one
+//! write moves all its fields into pages, and takes time in proportion to their number.
 
 pub(crate) mod args;
 pub(crate) mod editor;
@@ -21,10 +22,12 @@ use crate::table::collection::{Type, of_type};
 use editor::Editor;
 use quorate_core::base::level;
 
-/// A command visits more elements than this in the order of their pages. Changing it needs a new feature level.
+/// A command that visits more elements than this visits them in the order of their pages. Changing it needs a
+/// new feature level.
 const UNSORTED_MAX: usize = 1024;
 
-/// Whether a command sorts so many elements first, so that it need not load a cold page for each.
+/// Whether a command on `count` elements sorts them first, so that it need not load a page from disk for
+/// each.
 pub(crate) fn sorts(count: usize, level: u64) -> bool {
     UNSORTED_MAX < count && level::ATOMICITY <= level
 }
@@ -34,7 +37,8 @@ pub(crate) fn read<'s>(state: &'s State, key: &[u8], kind: Type) -> Result<Optio
     state.look(key).map(|record| Ok(Reader::new(&state.table, of_type(record, kind)?))).transpose()
 }
 
-/// Opens the first of the keys that exists, and begins a reply of `reply_len` elements with its name. Replies with null if none does.
+/// Opens the first of the keys that exists, and begins a reply of `reply_len` elements with the key's name.
+/// Replies with null if no key exists.
 pub(crate) fn begin_pop<'a, 'k: 'a>(
     state: &'a mut State,
     mut keys: impl Iterator<Item = &'k [u8]>,
@@ -55,7 +59,7 @@ pub(crate) fn begin_pop<'a, 'k: 'a>(
 /// Refuses a pop of `count` elements whose reply could not be delivered, because that would lose them. `bytes` is the sum of their sizes.
 #[inline]
 pub(crate) fn admit_pop(state: &mut State, count: usize, has_scores: bool, bytes: usize) -> Outcome {
-    // As `Reply` counts them.
+    // Add the overhead that `Reply` counts for each element.
     let bytes = bytes + count * (24 + 64 * usize::from(has_scores));
     state.entry.reserve.admit(bytes, state.level).inspect_err(|_| state.measure(bytes as u64))
 }

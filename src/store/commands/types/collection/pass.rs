@@ -1,7 +1,8 @@
-//! Reads any part of a collection within bounded memory.
+//! Iterates over any part of a collection within bounded memory.
 //!
-//! A page that a command has loaded stays in memory while the table is borrowed. So a loop over pages lets go of the table whenever they
-//! have grown too many, and finds the collection again. No result depends on when that happens.
+//! A page that a command has loaded from disk stays in memory while the table is borrowed. So a loop over
+//! pages releases the borrow whenever too many are loaded, lets the table evict them, and looks the
+//! collection up again. No result depends on when that happens.
 
 use crate::commands::state::State;
 use crate::table::Table;
@@ -12,9 +13,9 @@ use std::ops::Range;
 /// How a loop finds its collection.
 #[derive(Clone, Copy)]
 pub(crate) enum Subject<'a> {
-    /// The command has checked the key's type and its deadline.
+    /// The collection at this key. The command has checked the key's type and its deadline.
     Key(&'a [u8]),
-    /// The command has replaced it. Its pages stay until the command ends.
+    /// A collection that the command has replaced. Its pages stay until the command ends.
     Replaced(&'a Collection),
 }
 
@@ -42,7 +43,7 @@ impl Span {
     }
 }
 
-/// Visits entries until `visit` returns false. Returns those that it has not visited.
+/// Visits entries until `visit` returns false. Returns the span of the entries that were not visited.
 #[inline]
 pub(crate) fn scan(
     state: &mut State,
@@ -66,7 +67,8 @@ pub(crate) fn scan(
     span
 }
 
-/// Gives `visit` each item with the record of `key`, if that can be seen, until it returns false.
+/// Calls `visit` with each item and the record of `key`, until it returns false. The record is `None` if the
+/// key is missing or has expired.
 #[inline]
 pub(crate) fn each<T>(
     state: &mut State,
@@ -90,7 +92,7 @@ pub(crate) fn each<T>(
     }
 }
 
-/// The steps of a scan at which it has found something, in a bit each.
+/// A bit set of the steps at which a scan has found a match.
 #[derive(Default)]
 pub(crate) struct Marks {
     words: Vec<u64>,

@@ -22,7 +22,7 @@ pub(crate) struct Sample {
 }
 
 impl Sample {
-    /// `keyword` asks for the values, if the type has any.
+    /// `keyword` is the option that asks for the values, if the type has any.
     pub fn parse(
         mut args: Args<'_>,
         keyword: Option<&str>,
@@ -48,7 +48,8 @@ impl Sample {
         })
     }
 
-    /// Picks among `len` elements and writes the head of the reply. The caller writes the elements with the returned ranks.
+    /// Picks among `len` elements and writes the header of the reply. The caller writes the elements at the
+    /// returned positions.
     pub fn begin(&mut self, len: usize, reply: &mut Reply<'_>) -> Result<Vec<usize>, CommandError> {
         let ranks = match self.count.unwrap_or(1) {
             _ if len == 0 => Vec::new(),
@@ -68,19 +69,20 @@ impl Sample {
     }
 }
 
-/// The head of an array of `len` elements that may have a value each. RESP3 nests each pair, and RESP2 does not.
+/// Writes the header of an array of `len` elements that may have a value each. RESP3 nests each pair, and
+/// RESP2 does not.
 pub(crate) fn begin_pairs(reply: &mut Reply<'_>, len: usize, has_values: bool) {
     reply.array(if has_values && !reply.is_resp3() { 2 * len } else { len });
 }
 
-/// Precedes each element of such an array.
+/// Call it before each element of an array that `begin_pairs` has begun.
 pub(crate) fn begin_pair(reply: &mut Reply<'_>, has_values: bool) {
     if has_values && reply.is_resp3() {
         reply.array(2);
     }
 }
 
-/// Up to `count` different ranks below `len`.
+/// Picks up to `count` different positions below `len`.
 pub(crate) fn distinct(
     prng: &mut Prng,
     (len, count): (usize, usize),
@@ -96,7 +98,8 @@ pub(crate) fn distinct(
     Ok(ranks)
 }
 
-/// The first steps of a Fisher-Yates shuffle, which stores only the moved ranks.
+/// Runs the first `count` steps of a Fisher-Yates shuffle of `0..len`, storing only the positions that have
+/// moved.
 fn shuffled(prng: &mut Prng, len: usize, count: usize) -> Vec<usize> {
     if len <= count {
         return (0..len).collect();

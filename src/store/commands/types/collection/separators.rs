@@ -1,13 +1,16 @@
-//! Erases removed members and scores from the separators of all collections, for a compaction. It needs feature level 6.
+//! Erases removed members and scores from the separator keys in the B+ trees of all collections, for a
+//! compaction. It needs feature level 6.
 //!
-//! A separator is cut from the first entry of a leaf when that is split, and outlives the entry. A *pass* visits every leaf in steps, and
-//! cuts its separator again from the entry that is first now. So removals cost nothing more, and what earlier releases stored is covered.
+//! When a leaf is split, its separator is derived from its first entry, and outlives that entry. A *pass*
+//! visits every leaf in steps, and derives its separator again from the entry that is first now. So removals
+//! cost nothing extra, and the data of earlier releases is covered too.
 //!
 //! ```text
 //! audit::PREFIX · "pass"   a string, while a pass runs: collection id u64 · tree u8 · order u64 · name
 //! ```
-//! Writes between the steps hide no old separator from the pass. Splits and merges keep its key, and the cursor is a key. `RENAME` keeps
-//! the collection's id, and `COPY` takes one above all others. Changing a limit of this module needs a new feature level.
+//! Writes between the steps cannot hide an old separator from the pass. Splits and merges keep the
+//! separator's key, and the cursor is a key. `RENAME` keeps the collection's id, and `COPY` takes an id above
+//! all others. Changing a limit of this module needs a new feature level.
 
 use super::editor::Editor;
 use crate::commands::state::State;
@@ -21,13 +24,14 @@ use crate::values::Reads;
 use bytes::Buf;
 use quorate_core::base::Stamp;
 
-/// The trees and leaves that one step visits, and the leaves that it reads. Tests reach them with less data.
+/// The most trees and leaves that one step visits, and the most leaves that it reads. The limits are lower in
+/// tests, so that less data reaches them.
 const VISITS_MAX: usize = if cfg!(test) { 32 } else { 2048 };
 const READS_MAX: usize = if cfg!(test) { 4 } else { 256 };
 /// A step ends once it has copied this many bytes of keys and names.
 const COPIED_BYTES_MAX: usize = 1 << 20;
 
-/// Names a leaf by a key that it covers.
+/// Identifies a leaf by a key that it covers.
 #[derive(Default)]
 struct Cursor {
     id: u64,
@@ -68,7 +72,7 @@ pub(crate) fn is_running(state: &State) -> bool {
     Cursor::load(state).is_some()
 }
 
-/// The visits of the next step, and where the one after it begins. It reads no leaf.
+/// Returns the visits of the next step, and the cursor of the step after that. It reads no leaf.
 fn plan(state: &State) -> (Vec<Visit>, Option<Cursor>) {
     let (table, start) = (&state.table, Cursor::load(state).unwrap_or_default());
     let (mut visits, mut count, mut reads, mut bytes) = (Vec::new(), 0, 0, 0);
@@ -87,7 +91,7 @@ fn plan(state: &State) -> (Vec<Visit>, Option<Cursor>) {
                 }
                 count += 1;
                 let Some(path) = reader.tree(tree).path_to(key).filter(|_| kind != Type::List) else { break };
-                // Other orders are hashes, times and numbers.
+                // Only scores are user data. In other trees, `order` is a hash, a time or a number.
                 let is_score = (kind, tree) == (Type::SortedSet, SCORES);
                 let has_data =
                     path.lower_bound().is_some_and(|(bound, _)| is_score || !bound.name.is_empty());
@@ -101,13 +105,13 @@ fn plan(state: &State) -> (Vec<Visit>, Option<Cursor>) {
     (visits, None)
 }
 
-/// Asks for the cold leaves that the next step will read.
+/// Starts reading from disk the leaves that the next step needs.
 pub(crate) fn prefetch(state: &State, reads: &mut Reads) {
     let leaves = plan(state).0.into_iter().filter_map(|visit| Some(visit.leaf?.peek(&state.table)));
     leaves.filter(|leaf| leaf.is_cold()).for_each(|leaf| _ = state.table.storage.prefetch(leaf, reads));
 }
 
-/// Begins a pass, or continues the one that runs.
+/// Begins a pass, or continues the running one.
 pub(crate) fn step(state: &mut State) {
     let (visits, next) = plan(state);
     for Visit { owner, kind, at, leaf } in visits {

@@ -1,5 +1,6 @@
-//! The commands of clients. A write that can be merged runs as in any group, which validates it and makes its reply. Its effect is then
-//! recorded in the items. Other writes are refused.
+//! Executes clients' commands in an eventually consistent group. A write that can be merged runs as in any
+//! group, which validates it and makes its reply. Its effect is then recorded in the CRDT items (see `item`).
+//! Other writes are refused.
 
 use super::item::{Content, Count, Item, Kind, Name, Version};
 use super::items::{self, ITEMS};
@@ -27,13 +28,14 @@ use quorate_resp::{Op, named};
 pub(crate) const NAME_BYTES_MAX: usize = 16 << 10;
 /// The most concurrent values that `CONFLICT.RESOLVE` leaves.
 const UNRESOLVED_MAX: usize = 16;
-/// The time of a write that loses against every concurrent one.
+/// The timestamp of a write that loses against every concurrent write.
 pub(super) const WEAKEST: u64 = 0;
 
 /// Executes a command as in any other group.
 pub(crate) type Execute = fn(&mut State, &Command<'_>, &mut Reply<'_>) -> Outcome;
 
-/// The error for a `ONCE`, in which a front end also wraps each blocking pop.
+/// The error for a `ONCE`. Front ends also wrap each blocking pop in a `ONCE`, and the error then names the
+/// pop.
 pub(crate) fn refuse_named(command: &Command<'_>) -> CommandError {
     let inner = command.args().next().and_then(named::Name::decode).map(|name| name.op);
     needs_consensus(inner.filter(|op| op.flags().has(Flags::BLOCKING)).unwrap_or(Op::Once).name())
@@ -80,7 +82,8 @@ pub(crate) fn run(
     with_replica(state, run).expect("the group is eventual")
 }
 
-/// Does what `run` would for a `SET` without options over a string of the same length, while no key expires. Returns whether it did.
+/// A fast path of `run` for a `SET` without options over a string of the same length, while no key has a
+/// deadline. Returns whether it applied.
 #[inline(never)]
 pub(crate) fn overwrite(state: &mut State, slot: (Place, usize), key: &[u8], value: &[u8]) -> bool {
     let overwrite = |replica: &mut Replica, state: &mut State| {
@@ -152,7 +155,7 @@ fn check_sizes(command: &Command<'_>) -> Outcome {
     Ok(())
 }
 
-/// CONFLICT.LIST key. In another class, CONFLICT.RESOLVE comes here too.
+/// CONFLICT.LIST key. In a class that is not eventually consistent, this also refuses CONFLICT.RESOLVE.
 pub(crate) fn conflicts(state: &State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     if state.crdt.is_none() {
         let text = format!(
@@ -245,7 +248,8 @@ impl Replica {
         self.assign(state, Name::of(key, Kind::String), value);
     }
 
-    /// An increment supersedes only the own previous one, so those of other replicas add up.
+    /// Records an increment. It supersedes only this replica's previous increment, so those of different
+    /// replicas add up.
     fn add(&mut self, state: &mut State, name: Name<'_>, by: i64) {
         let (old, me) = (self.item(state, name), self.me);
         let own = |version: &Version| version.count().filter(|_| version.dot.node == me);
@@ -256,7 +260,8 @@ impl Replica {
         });
     }
 
-    /// A member that is added concurrently stays. For anything else, the later write wins.
+    /// Records a deletion. A member that is added concurrently stays. For any other item, the later write
+    /// wins.
     fn delete(&mut self, state: &mut State, name: Name<'_>, time: u64) {
         let old = items::get(state, name);
         if !old.is_finally_deleted() {
@@ -278,7 +283,7 @@ impl Replica {
         }
     }
 
-    /// A string is about to replace whatever the key holds.
+    /// Deletes the key's fields and members, because a string is about to replace them.
     fn delete_elements(&mut self, state: &mut State, key: &[u8]) {
         self.delete_items(state, key, self.clock, |kind| matches!(kind, Kind::Field | Kind::Member));
     }
@@ -300,7 +305,8 @@ impl Replica {
         }
     }
 
-    /// The deadline is in the past only by this replica's clock, so it hides the key.
+    /// Records a deadline that has passed. It is in the past only by this replica's clock, so the key is
+    /// hidden and not deleted.
     fn record_past_deadline(&mut self, state: &mut State, key: &[u8], millis: u64) {
         if self.may_have_elements(key) || !items::get(state, Name::of(key, Kind::String)).is_deleted() {
             self.assign(state, Name::of(key, Kind::Deadline), &millis.to_le_bytes());
@@ -308,12 +314,13 @@ impl Replica {
         }
     }
 
-    /// Deletes an expired key for everyone. That must not defeat a concurrent write, however late this replica notices.
+    /// Deletes an expired key on all replicas. The deletion must not defeat a concurrent write, however late
+    /// this replica notices the expiry.
     pub(super) fn expire(&mut self, state: &mut State, key: &[u8]) {
         self.delete_items(state, key, WEAKEST, |_| true);
     }
 
-    /// The key's record has expired, and is gone.
+    /// Call it after the key's record has expired and has been removed.
     pub(super) fn note_expired(&mut self, state: &mut State, key: &[u8]) {
         if expiry::is_local(state) { self.hidden.update(state, key) } else { self.expire(state, key) }
     }
@@ -343,7 +350,7 @@ impl Replica {
             return Err(CommandError::Syntax);
         }
         state.measure(work::EDIT * items::reader(state).len() as u64);
-        // A deletion replaces an item, so the ranks stay.
+        // A deletion replaces an item with a tombstone, so the items keep their positions.
         for rank in 0..items::reader(state).len() {
             let encoded = items::reader(state).tree(ITEMS).at(rank).map(|entry| entry.key.name.to_vec());
             if let Some(name) = encoded.as_deref().and_then(Name::decode).filter(is_flushed) {

@@ -1,9 +1,12 @@
-//! Expiry from feature level 4 on. A replica cannot know alone that a key has expired: it may lack a renewal, or have a wrong clock.
+//! Expires the keys of an eventually consistent group, from feature level 4 on. A replica cannot know by
+//! itself that a key has expired: it may have missed a renewal of the deadline, or have a wrong clock.
 //!
-//! - At its deadline a key is *hidden*: it loses its record and keeps its items. A renewal or a corrected clock shows it again.
-//! - Its items are deleted once the core knows that no host can renew it.
-//! - A client that adds to a hidden key must get a new, empty one at once. The tombstones of the old items keep their values
-//!   (`Content::Expired`), and a replica that knows that the key had not expired writes them back.
+//! - At its deadline a key is *hidden*: it loses its record and keeps its CRDT items (see `item`). A renewal
+//!   or a corrected clock shows it again.
+//! - Its items are deleted once the protocol core knows that no replica can renew it.
+//! - A client that adds to a hidden key must get a new, empty one at once. The tombstones of the old items
+//!   keep their values (`Content::Expired`), and a replica that knows that the key had not expired writes
+//!   them back.
 
 use super::commands::WEAKEST;
 use super::item::{Content, Item, Kind, Name, Version};
@@ -17,10 +20,11 @@ use std::sync::Arc;
 
 /// One entry deletes hidden keys until it has made this many tombstones.
 const RECLAIMED_MAX: u64 = 2048;
-/// If a key has expired elsewhere and has more than this left here, the other replica's clock counts as wrong.
+/// If a key has expired on another replica but has more than this time left here, the other replica's clock
+/// counts as wrong.
 const CLOCK_ERROR_MS: u64 = 60_000;
 
-/// Whether an expired key is hidden, and not deleted for everyone.
+/// Whether an expired key is only hidden on this replica, instead of being deleted on all.
 pub(super) fn is_local(state: &State) -> bool {
     level::METERING <= state.level && !canary::on(Canary::ExpiryReplicated)
 }
@@ -28,8 +32,8 @@ pub(super) fn is_local(state: &State) -> bool {
 /// A deadline, and the write that has set it.
 type Deadline = (Stamp, Dot);
 
-/// The keys that have a deadline and no record. It is a function of the records. Such a key has expired, or concurrent deletions have left
-/// only its deadline.
+/// The keys that have a deadline and no record. This index is derived from the records. Such a key has
+/// expired, or concurrent deletions have left only its deadline.
 #[derive(Default)]
 pub(super) struct HiddenKeys {
     by_key: BTreeMap<Arc<[u8]>, Deadline>,
@@ -59,7 +63,7 @@ impl HiddenKeys {
 }
 
 impl Replica {
-    /// The clock has gone back to `state.now`.
+    /// Shows the hidden keys that have not expired, after the clock has gone back to `state.now`.
     pub(super) fn show_unexpired(&mut self, state: &mut State) {
         let later =
             self.hidden.by_deadline.iter().rev().take_while(|((deadline, _), _)| state.now < *deadline);
@@ -69,7 +73,8 @@ impl Replica {
         }
     }
 
-    /// Deletes hidden keys for everyone, in the order of their deadlines.
+    /// Deletes hidden keys on all replicas, in the order of their deadlines. A key's deadline must be at most
+    /// `horizon`, and set by a write in `stable`.
     pub(super) fn reclaim(&mut self, state: &mut State, horizon: Stamp, stable: &VersionVector) {
         let end = self.next_dot().counter + RECLAIMED_MAX;
         while self.next_dot().counter < end
@@ -95,7 +100,8 @@ impl Replica {
         }
     }
 
-    /// Call it before another replica's `version` is merged into `old`. A key's deadline is merged after its other items.
+    /// Notes an item that another replica has wrongly expired. Call it before that replica's `version` is
+    /// merged into `old`. A key's deadline is merged after its other items.
     pub(super) fn check_expiry(&mut self, state: &State, name: Name<'_>, old: &Item, version: &Version) {
         let Content::Expired { set_at, .. } = version.content else { return };
         let is_known = |version: &Version| self.vector.contains(version.dot);
@@ -116,8 +122,9 @@ impl Replica {
         }
     }
 
-    /// Writes back what `check_expiry` has found, once the vector includes the merged writes. Several replicas may do so. Their values
-    /// lose against every other write and deletion, and increments add to them.
+    /// Writes back the values that `check_expiry` has noted. Call it once the vector includes the merged
+    /// writes. Several replicas may restore the same item. A restored value loses against every other write
+    /// and deletion, and increments add to it.
     pub(super) fn restore_wrongly_expired(&mut self, state: &mut State) {
         for (name, dot) in std::mem::take(&mut self.wrongly_expired) {
             let Some(name) = Name::decode(&name) else { continue };

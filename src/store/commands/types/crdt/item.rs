@@ -1,5 +1,9 @@
-//! The data type of an eventual class. An *item* is a string, a field, a member or a key's deadline. Its state is the set of its
-//! [`Version`]s that no write has superseded, so it has several only after concurrent writes.
+//! The CRDT of an eventually consistent class, and its encoding. An *item* is a string, a field, a member or
+//! a key's deadline. Its state is the set of its [`Version`]s that no write has superseded, so it has several
+//! only after concurrent writes.
+//!
+//! A *dot* identifies a write by its replica and a counter. A *run* is one replica's sequence of increments
+//! since it last saw the item overwritten, and a *reset* records how much of a run a write has overwritten.
 //!
 //! ```text
 //! name      key length u16 (big endian) · key · kind u8 · field or member
@@ -15,7 +19,8 @@ use quorate_core::wire::crdt::{Dot, VersionVector};
 use smallvec::SmallVec;
 use std::borrow::Cow;
 
-/// What an item is. If concurrent writes give a key several types, clients see the first.
+/// The kind of an item. If concurrent writes give a key several types, clients see the one that comes first
+/// here.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Kind {
     String,
@@ -60,7 +65,8 @@ pub(super) struct Version {
     pub dot: Dot,
     /// The hybrid logical clock of the write; 0 for one that loses against every concurrent write.
     pub time: u64,
-    /// The increments that this write has overwritten: for each replica, the last one that it knew of.
+    /// The increments that this write has overwritten: for each replica, the last increment that the writer
+    /// had seen.
     pub resets: Vec<(Dot, Count)>,
     pub content: Content,
 }
@@ -71,7 +77,8 @@ pub(super) enum Content {
     Deleted,
     Value(Vec<u8>),
     Count(Count),
-    /// A tombstone that is wrong if the key's deadline was changed after the time `set_at`. It needs feature level 4.
+    /// The tombstone of an expired value. The expiry was wrong if the key's deadline was changed after the
+    /// time `set_at`. It needs feature level 4.
     Expired {
         set_at: u64,
         value: Vec<u8>,
@@ -203,7 +210,7 @@ impl Item {
     pub fn is_shadowed(&self, version: &Version) -> bool {
         self.0.iter().any(|other| other.shadows(version))
     }
-    /// The concurrent values, the last writer's first.
+    /// The concurrent values, newest first.
     pub fn values(&self) -> Vec<&Version> {
         let mut values: Vec<_> =
             self.0.iter().filter(|one| one.value().is_some() && !self.is_shadowed(one)).collect();
@@ -211,8 +218,8 @@ impl Item {
         values
     }
 
-    /// What clients read: the last writer's value plus the increments that no write has overwritten. They are ignored if that value is
-    /// not an integer.
+    /// Returns the value that clients read: the last writer's value plus the increments that no write has
+    /// overwritten. The increments are ignored if that value is not an integer.
     pub fn visible(&self) -> Option<Cow<'_, [u8]>> {
         let values = self.0.iter().filter(|one| one.value().is_some() && !self.is_shadowed(one));
         let base = values.max_by_key(|version| version.priority()).and_then(Version::value);
@@ -236,7 +243,8 @@ impl Item {
         of_run.max_by_key(|(dot, _)| *dot).map_or(0, |(_, count)| count.total)
     }
 
-    /// The resets of a write that overwrites this item. An increment that is still on its way includes the total before it.
+    /// Returns the resets for a write that overwrites this item. They are needed because an increment that is
+    /// still in transit carries the total of its whole run.
     pub fn resets(&self) -> Vec<(Dot, Count)> {
         let earlier = self.0.iter().flat_map(|version| version.resets.iter().copied());
         let mut resets: Vec<_> =
@@ -246,7 +254,8 @@ impl Item {
         resets
     }
 
-    /// The tombstones that await collection. One that resets a live count is still needed, until the next write overwrites both.
+    /// The tombstones that await collection. A tombstone that resets a live count is not among them, because
+    /// it is needed until the next write overwrites both.
     pub fn tombstones(&self) -> impl Iterator<Item = &Version> {
         let is_live = |(dot, reset): &(Dot, Count)| {
             self.0
@@ -262,8 +271,8 @@ impl Item {
         }
     }
 
-    /// Merges a change from a replica that had the writes in `theirs`, into a replica that has those in `ours`. A version that one of
-    /// them has seen and no longer holds was superseded there.
+    /// Merges a change from a replica that had the writes in `theirs`, into a replica that has those in
+    /// `ours`. A version that a replica has seen and no longer holds was superseded there.
     pub fn merged(&self, change: Change<'_>, theirs: &VersionVector, ours: &VersionVector) -> Item {
         let kept = self
             .0
@@ -299,7 +308,7 @@ impl<'a> Change<'a> {
     }
 }
 
-/// A version that is a value and resets nothing, read in place.
+/// A version that is a value and has no resets, decoded without copying.
 pub(super) struct Plain<'a> {
     pub dot: Dot,
     pub time: u64,
@@ -307,7 +316,7 @@ pub(super) struct Plain<'a> {
     pub encoded: &'a [u8],
 }
 
-/// No resets, and the tag of `Content::Value`.
+/// The bytes that mark a `Plain` version: a count of zero resets, and the tag of `Content::Value`.
 const PLAIN: [u8; 2] = [0, 1];
 
 impl<'a> Plain<'a> {
@@ -322,7 +331,7 @@ impl<'a> Plain<'a> {
     }
 }
 
-/// The usual [`Change`], read in place: a plain version that is its item's only one.
+/// The most common [`Change`], decoded without copying: a `Plain` version that is its item's only version.
 pub(super) struct Overwrite<'a> {
     pub name: Name<'a>,
     pub encoded_name: &'a [u8],
@@ -339,7 +348,7 @@ impl<'a> Overwrite<'a> {
         out.put_slice(&PLAIN);
         put_bytes(out, value);
     }
-    /// Takes nothing from `bytes` if they begin with another kind of change.
+    /// Leaves `bytes` unchanged if they begin with another kind of change.
     pub fn decode(bytes: &mut &'a [u8]) -> Option<Overwrite<'a>> {
         let mut rest = *bytes;
         let encoded_name = take_bytes(&mut rest)?;

@@ -1,10 +1,11 @@
-//! Where the items are stored: one hidden collection, so snapshots, backups and the memory quota cover them.
+//! Stores the CRDT items (see `item`) in one hidden collection, so that snapshots, backups and the memory
+//! quota cover them.
 //!
 //! ```text
 //! key      blob::PREFIX · e
 //! meta     replica u8 · clock u64 · version vector · is admitted u8, if it has joined later
 //! tree 0   (hash of the key, name) -> versions     so a key's items, and a Merkle leaf's, are consecutive
-//! tree 1   the answers that a repair has staged
+//! tree 1   the answers that a repair has received and not yet merged
 //! ```
 
 use super::Replica;
@@ -29,7 +30,8 @@ const KEY: [u8; PREFIX.len() + 1] = {
 };
 pub(super) const ITEMS: usize = 0;
 pub(super) const STAGED: usize = 1;
-/// There is about one hint for each item, up to this many.
+/// The most leaf hints. A hint remembers the leaf page for a range of key hashes. Below this limit there is
+/// about one for each item.
 const LEAF_HINTS_MAX: usize = 1 << 20;
 
 pub(super) fn reader(state: &State) -> Reader<'_> {
@@ -56,7 +58,7 @@ fn measure(state: &State, name: Name<'_>, bytes: &[u8]) {
     state.measure(work::LOOKUP + work::of_bytes(name.key.len() + name.element.len() + bytes.len()));
 }
 
-/// Which of `count` equal ranges holds the order.
+/// Returns which of `count` equal ranges of key hashes contains `order`.
 fn range_of(order: u64, count: usize) -> usize {
     (((order >> (Key::HASH_BITS - 32)) * count as u64) >> 32) as usize
 }
@@ -93,7 +95,7 @@ impl Replica {
         self.index_items(state);
     }
 
-    /// Derives what follows from the items anew.
+    /// Rebuilds the Merkle tree and the other indexes that are derived from the items.
     pub(super) fn index_items(&mut self, state: &State) {
         self.tree = MerkleTree::new(state.table.key_check(), state.table.bits());
         (self.tombstones, self.elements, self.deadline_items, self.hidden) = Default::default();
@@ -141,8 +143,9 @@ impl Replica {
         Some(hints.get(range_of(order, hints.len()))?.address(*id))
     }
 
-    /// Does what `item` and `put` would, without decoding, if the item's only version is a plain value that `supersedes` accepts.
-    /// Returns whether the value differs, or `None` if it has done nothing.
+    /// A fast path for `item` followed by `put`, without decoding. It applies if the item's only version is a
+    /// plain value that `supersedes` accepts. Returns whether the value differs, or `None` if it did not
+    /// apply.
     pub(super) fn overwrite(
         &mut self,
         state: &mut State,
@@ -168,7 +171,7 @@ impl Replica {
 
     /// Gives an item a value that supersedes all its versions.
     pub(super) fn assign(&mut self, state: &mut State, name: Name<'_>, value: &[u8]) {
-        // The update holds the bytes that the item needs.
+        // Encode the change into the unsent update first, and store the item from those same bytes.
         if let Some((context, mut changes)) =
             self.unsent.take_if(|(_, all)| all.len() <= super::UPDATE_BYTES_MAX)
         {
@@ -198,7 +201,7 @@ impl Replica {
         }
     }
 
-    /// False if all fields and members of the key are deleted. That spares a walk over their tombstones.
+    /// False if all fields and members of the key are deleted. That saves a walk over their tombstones.
     pub(super) fn may_have_elements(&self, key: &[u8]) -> bool {
         !self.elements.is_empty() && self.elements.contains_key(&order(key))
     }
@@ -241,12 +244,13 @@ impl Replica {
         }
     }
 
-    /// The dot of the next own write.
+    /// The dot of this replica's next write.
     pub(super) fn next_dot(&self) -> Dot {
         Dot { node: self.me, counter: self.vector.get(self.me) + 1 }
     }
 
-    /// Adds an own write to the item `old`. It supersedes the versions that `is_kept` rejects.
+    /// Adds a write of this replica to the item `old`. The write supersedes the versions that `is_kept`
+    /// rejects.
     pub(super) fn write(
         &mut self,
         state: &mut State,

@@ -1,4 +1,5 @@
-//! Merges the whole state of another replica in one step. Backups use it; running replicas use `repair`, which works in bounded steps.
+//! Merges the whole state of another eventually consistent replica in one step. Backups use it; running
+//! replicas use `repair`, which works in bounded steps.
 
 use super::item::{Change, Item, Name};
 use super::items::{self, ITEMS};
@@ -11,7 +12,8 @@ use smallvec::SmallVec;
 pub(crate) fn join(state: &mut State, other: &State) {
     let Some(theirs) = other.crdt.as_ref().map(|replica| &replica.vector) else { return };
     with_replica(state, |replica, state| {
-        // A merge can write. No node has position 0, so a replica that is merged later cannot hold other writes with the same dots.
+        // A merge can make writes. Make them as node 0, which does not exist, so that a replica that is
+        // merged later cannot hold other writes with the same dots.
         (replica.me, replica.is_admitted, replica.is_rebuilding) = (NodeId(0), None, false);
         for (name, item) in all_items(other) {
             let dots: SmallVec<[_; 2]> = item.dots().collect();

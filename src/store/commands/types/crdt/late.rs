@@ -1,10 +1,13 @@
-//! Settles the *late* writes of a former host, for which the collection of tombstones has not waited.
+//! Resolves conflicts with *late* writes: the writes of a removed replica, for which the collection of
+//! tombstones has not waited.
 //!
-//! Some replicas may still have a tombstone that others have collected. Wherever that matters to a late write, the replica that merges it
-//! makes a write of its own, which brings the others to the same result:
+//! Some replicas may still have a tombstone that others have collected. Wherever that matters to a late
+//! write, the replica that merges it makes a corrective write, which brings the others to the same result
+//! (`item` explains counts and resets):
 //!
 //! - A tombstone that defeats a late value, or resets a part of a late count, is written again.
-//! - A late count is overwritten if the tombstone that has reset its beginning is collected, because the rest of its total is unknown.
+//! - A late count is overwritten if the tombstone that has reset its beginning is collected, because the rest
+//!   of its total is unknown.
 
 use super::commands::WEAKEST;
 use super::item::{Content, Item, Name, Version};
@@ -12,14 +15,14 @@ use super::{Replica, items, view};
 use crate::commands::state::State;
 use quorate_core::wire::crdt::{Dot, VersionVector};
 
-/// A late version that needs such a write.
+/// A late version that needs a corrective write.
 pub(super) struct Conflict {
     name: Vec<u8>,
     dot: Dot,
     has_lost_reset: bool,
 }
 
-/// Whether `tombstone` changes what clients see of `version`.
+/// Whether `tombstone` changes the value that clients see of `version`.
 fn affects(tombstone: &Version, version: &Version) -> bool {
     tombstone.shadows(version) || (tombstone.is_tombstone() && resets(tombstone, version))
 }
@@ -30,7 +33,8 @@ fn resets(write: &Version, version: &Version) -> bool {
     write.resets.iter().any(|(dot, count)| Some((dot.node, count.run)) == run)
 }
 
-/// Call it before a late `version` is merged into a replica with the writes in `own`.
+/// Checks whether a late `version` needs a corrective write. Call it before the version is merged into a
+/// replica with the writes in `own`.
 pub(super) fn conflict(
     state: &State,
     name: Name<'_>,
@@ -55,7 +59,7 @@ pub(super) fn conflict(
 }
 
 impl Replica {
-    /// Call it once the vector includes the late writes.
+    /// Makes the corrective write. Call it once the vector includes the late writes.
     pub(super) fn settle(&mut self, state: &mut State, Conflict { name, dot, has_lost_reset }: Conflict) {
         let Some(name) = Name::decode(&name) else { return };
         let item = items::get(state, name);

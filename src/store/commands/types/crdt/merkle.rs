@@ -1,24 +1,26 @@
-//! [`MerkleTree`]: hashes of the versions in a replica, by ranges of the keys' hashes. It is a function of the items, and is not stored.
+//! [`MerkleTree`]: hashes of the item versions in an eventually consistent replica, by ranges of the keys' hashes. It is derived from the items, and is not stored.
 //!
-//! A node's hash is the XOR of the keyed hashes of the dots below it, so a write updates one node per level and reads no other item.
+//! A dot identifies the write that has made a version. A node's hash is the XOR of the keyed hashes of the
+//! dots below it, so a write updates one node per tree level and reads no other item.
 
 use crate::table::collection::Key;
 use crate::table::prefetch;
 use quorate_core::wire::crdt::{Dot, Nodes};
 use siphasher::sip::SipHasher13;
 
-/// A node has 2^this children.
+/// The base-2 logarithm of the number of children of a node.
 const FANOUT_BITS: u32 = 4;
 const FANOUT: usize = 1 << FANOUT_BITS;
-/// The number of a node has 16 bits.
+/// The greatest depth at which a node's number fits 16 bits.
 const DEPTH_MAX: u32 = 4;
 
 pub(super) struct MerkleTree {
     hasher: SipHasher13,
     depth: u32,
-    /// The levels below the root, one after another. Allocated by the first write, like `changed`.
+    /// The tree levels below the root, one after another. Allocated by the first write, like `changed`.
     hashes: Vec<u64>,
-    /// For each leaf, a number above the total of the replica's vector before its last change, and not above the total after it.
+    /// When each leaf last changed, measured by the total of the replica's version vector. The number is
+    /// above the total before the change, and at most the total after it.
     changed: Vec<u64>,
 }
 
@@ -59,7 +61,8 @@ impl MerkleTree {
         }
     }
 
-    /// Adds these versions of an item, or removes them. `total` is that of the replica's vector before the change.
+    /// Adds these versions of an item, or removes them if they are present. `total` is the total of the
+    /// replica's version vector before the change.
     #[inline]
     pub fn toggle(&mut self, order: u64, dots: impl IntoIterator<Item = Dot>, total: u64) {
         let encode = |dot: Dot| ((u128::from(dot.node.0) << 64) | u128::from(dot.counter)).to_le_bytes();

@@ -1,13 +1,17 @@
-//! The state machine's part of an eventual class: conflict-free replicated data types under the ordinary keys.
-//! `docs/internals/protocols.md#the-eventual-class` has the design.
+//! The state machine of an eventually consistent class: conflict-free replicated data types (CRDTs) under the
+//! ordinary keys. `docs/internals/protocols.md#the-eventual-class` has the design.
 //!
-//! The replicated truth is a hidden collection of items (`item`, `items`). The ordinary records are a view of it (`view`), so reads and
-//! replies use the ordinary code.
+//! The replicated state is a hidden collection of *items* (`item`, `items`). An item is a string, a field, a
+//! member or a key's deadline. The ordinary records are a view of the items (`view`), so reads and replies
+//! use the ordinary code. A *dot* identifies a write by its replica and a counter, and a replica's version
+//! *vector* covers the dots that it has seen. A write is *stable* once all replicas have it.
 //!
-//! - `commands`: runs a client's write on the view, then records it in the items and in an update for the other replicas.
+//! - `commands`: runs a client's write on the view, then records it in the items and in an update for the
+//!   other replicas.
 //! - `packets`: merges the updates of other replicas, and collects tombstones.
 //! - `expiry`: hides expired keys, and deletes them once no replica can renew them.
-//! - `repair`, `merkle`: finds and merges what updates did not bring. `late` adds the rules for the writes of a former host.
+//! - `repair`, `merkle`: finds and merges the writes that no update has delivered. `late` adds the rules for
+//!   the writes of a removed replica.
 
 mod commands;
 mod expiry;
@@ -36,7 +40,8 @@ use quorate_core::wire::crdt::{Dot, Message, Packets, Report, Update, VersionVec
 use quorate_resp::events::Class;
 use std::collections::BTreeMap;
 
-/// A larger update would not fit a log entry. It is not sent, and the other replicas fetch its writes by a repair.
+/// The size limit of an update, so that it fits a log entry. A larger one is not sent, and the other replicas
+/// fetch its writes by a repair.
 const UPDATE_BYTES_MAX: usize = BULK_BYTES_MAX + commands::NAME_BYTES_MAX + (16 << 10);
 
 /// The metrics of one replica. The counters begin at the node's start.
@@ -46,26 +51,28 @@ pub struct Statistics {
     pub updates: u64,
     /// The repairs that this replica has completed.
     pub repairs: u64,
-    /// The bytes of the requests and answers of repairs that it has received.
+    /// The bytes of repair requests and answers that this replica has received.
     pub repair_bytes: u64,
     /// The tombstones that await collection.
     pub tombstones: u64,
 }
 
-/// What a store keeps beside its records if its group is eventual.
+/// The CRDT state that a store keeps beside its records if its group is eventually consistent.
 pub(crate) struct Replica {
     me: NodeId,
-    /// The hybrid logical clock: milliseconds, and 16 bits that count within one. No version has a later time.
+    /// The hybrid logical clock: milliseconds, followed by a 16-bit counter. No version has a later time.
     clock: u64,
-    /// The clock in the hidden record. A replay from a snapshot must give each write the time that it had before.
+    /// The clock as it is stored in the hidden record. A replay from a snapshot must give each write the time
+    /// that it had before.
     stored_clock: u64,
     vector: VersionVector,
     tree: MerkleTree,
-    /// Invariant: the dot and the item's name of each of `Item::tombstones`.
+    /// Invariant: holds the dot and the item's name of every tombstone that `Item::tombstones` returns.
     pub(crate) tombstones: BTreeMap<Dot, Box<[u8]>>,
     /// Invariant: for each hash of a key, the number of its fields and members that are not deleted, if there are any.
     elements: BTreeMap<u64, usize>,
-    /// Invariant: the number of deadline items, tombstones included. Without any, a write need not look for its key's.
+    /// Invariant: the number of deadline items, tombstones included. If there are none, a write need not look
+    /// up its key's deadline.
     deadline_items: usize,
     /// Hints from `prefetch`: a leaf for each range of the keys' hashes, and the id of their collection.
     leaves: (Vec<pages::Hint>, u64),
@@ -73,26 +80,28 @@ pub(crate) struct Replica {
     hidden: expiry::HiddenKeys,
     /// During a merge: the names of the items to restore, each with the dot of its tombstone.
     wrongly_expired: Vec<(Vec<u8>, Dot)>,
-    /// The last `Control::Admit`.
+    /// Whether this replica may write, if it has joined later than the others. The protocol core sets it with
+    /// `Control::Admit`.
     is_admitted: Option<bool>,
-    /// It has lost an earlier state, and has not been admitted since.
+    /// Whether this replica has lost an earlier state, and has not been admitted since.
     pub(crate) is_rebuilding: bool,
-    /// The vector before the own writes that are not yet sent, and their changes.
+    /// This replica's writes that are not yet sent: the vector before them, and their encoded changes.
     unsent: Option<(VersionVector, Vec<u8>)>,
     job: Option<repair::Job>,
-    /// The last report, and what the next one says apart from the state.
+    /// The last report that was sent to the protocol core. `boot` and `is_collecting` go into the next one.
     reported: Report,
     reported_control: Option<StoreReport>,
     boot: u64,
     is_collecting: bool,
-    /// The stable writes of the last complete collection since the start.
+    /// The writes that were stable at the last complete tombstone collection since the node's start.
     collected: VersionVector,
-    /// Without it, nobody listens.
+    /// The queue of packets for the protocol core. If it is `None`, packets are dropped.
     pub(crate) packets: Option<Packets>,
     pub(crate) statistics: Statistics,
 }
 
-/// What the commands of a transaction change in a replica, apart from what follows from its items.
+/// The state of a replica that a transaction's rollback must restore, apart from the state that is derived
+/// from the items.
 pub(crate) struct Savepoint {
     clock: u64,
     vector: VersionVector,
@@ -100,7 +109,8 @@ pub(crate) struct Savepoint {
 }
 
 impl Savepoint {
-    /// Call it once the records have returned. It reads all items if any record had changed.
+    /// Rolls the replica back. Call it once the records have been restored. It reads all items if any record
+    /// had changed.
     pub fn undo(self, state: &mut State, had_changes: bool) {
         with_replica(state, |replica, state| {
             (replica.clock, replica.vector) = (self.clock, self.vector);
@@ -122,7 +132,7 @@ impl Replica {
         Box::new(Savepoint { clock: self.clock, vector: self.vector.clone(), unsent_bytes })
     }
 
-    /// The replica of the items in `state`. It reads all of them.
+    /// Builds the replica from the items in `state`. It reads all of them.
     pub(crate) fn load(state: &State) -> Box<Replica> {
         let mut replica = Box::new(Replica {
             me: NodeId::default(),
@@ -169,7 +179,7 @@ impl Replica {
         }
     }
 
-    /// Sends the own writes, and stores and reports the vector if it has changed.
+    /// Sends this replica's unsent writes, and stores and reports the vector if it has changed.
     fn flush(&mut self, state: &mut State) {
         if let Some((context, changes)) = self.unsent.take().filter(|(_, all)| all.len() <= UPDATE_BYTES_MAX)
         {
@@ -218,7 +228,8 @@ pub(crate) fn end_entry(state: &mut State) {
     }
 }
 
-/// See `StateMachine::entry_time`. From feature level 4 on the core can take a wrong time back.
+/// See `StateMachine::entry_time`. From feature level 4 on, the time may go back, so that the protocol core
+/// can correct a wrong clock.
 #[inline(never)]
 pub(crate) fn entry_time(state: &mut State, previous: Stamp, timestamp: Stamp, level: u64) -> Stamp {
     state.level = level;
@@ -253,7 +264,7 @@ pub(crate) fn has_work(state: &State) -> bool {
     state.crdt.as_ref().is_some_and(|replica| replica.job.is_some())
 }
 
-/// Does a step of the job that the last entry has left.
+/// Does a step of the repair job that the last entry has started.
 pub(crate) fn work_step(state: &mut State) {
     with_replica(state, |replica, state| {
         replica.step_job(state);
@@ -264,7 +275,7 @@ pub(crate) fn work_step(state: &mut State) {
     });
 }
 
-/// A snapshot has replaced the records.
+/// Rebuilds the replica after a snapshot has replaced the records.
 pub(crate) fn reload(state: &mut State) {
     if let Some(old) = state.crdt.take() {
         let mut replica = Replica::load(state);

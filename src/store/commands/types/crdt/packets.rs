@@ -1,4 +1,5 @@
-//! The entries that hold a packet instead of a client's commands.
+//! Applies the log entries of an eventually consistent group that hold a packet from a peer or from the
+//! protocol core, instead of a client's commands.
 
 use super::item::{Change, Item, Kind, Name, Overwrite};
 use super::{Replica, Statistics, items, view, with_replica};
@@ -16,13 +17,14 @@ use quorate_resp::batch::Frame;
 use quorate_resp::events::Class;
 use quorate_resp::reply::{Version, Writer};
 
-/// The tombstones that one entry examines.
+/// The most tombstones that one entry examines.
 const COLLECTED_MAX: usize = 1024;
 
 /// Applies a batch of an eventual group unless it holds a client's commands. Returns whether it did.
 ///
-/// The group keeps no fences, because only one replica would get each. So it cannot prove that a prefix is unused either, and no class
-/// can be created within its prefix.
+/// The group keeps no fences (prefixes that it must refuse because another class owns them), because only one
+/// replica would get each. So it cannot prove that a prefix is unused either, and no class can be created
+/// within its prefix.
 #[inline(never)]
 pub(crate) fn apply_internal(
     state: &mut State,
@@ -83,7 +85,7 @@ impl Replica {
         self.flush(state);
     }
 
-    /// A repair may have brought the update since the core logged it.
+    /// Merges a peer's update, unless a repair has delivered its writes since the protocol core logged it.
     fn merge_update(&mut self, state: &mut State, update: Update<'_>) {
         if !update.is_deliverable(&self.vector) {
             return;
@@ -110,7 +112,7 @@ impl Replica {
             let keys: Group<&[u8]> = group.iter().map(|(key, ..)| *key).collect();
             let places: Group<Place> = keys.iter().map(|key| state.table.place(key)).collect();
             let (records, slots) = prefetch::upcoming(&mut state.table, &places);
-            // The packet has waited for the log, and has left the cache.
+            // The packet has waited for the log, so it is no longer in the CPU cache.
             let mut next_group = changes.chunks(1 + (before - changes.len()) / group.len());
             self.prefetch(state, &keys);
             for (((key, dot, change), place), slot) in group.drain(..).zip(places).zip(slots) {
@@ -130,7 +132,8 @@ impl Replica {
         self.statistics.updates += 1;
     }
 
-    /// Like `merge`. A string without a deadline is shown whatever else its key holds.
+    /// A fast path of `merge`. It needs to read no other item, because a string without a deadline is visible
+    /// whatever else its key holds.
     fn merge_overwrite(
         &mut self,
         state: &mut State,
@@ -168,7 +171,8 @@ impl Replica {
         }
     }
 
-    /// Removes stable tombstones, each with the values that it shadows. No client sees a difference.
+    /// Removes the tombstones that all replicas have (`stable`), each with the values that it shadows. No
+    /// client sees a difference.
     fn collect(&mut self, state: &mut State, stable: &VersionVector) {
         let due = stable.iter().flat_map(|last| self.tombstones.range(Dot { counter: 0, ..last }..=last));
         let due: Vec<(Dot, Box<[u8]>)> =
@@ -194,13 +198,14 @@ impl Replica {
         self.vector.clone()
     }
 
-    /// Whether it still has the items of a key that had expired at `time`, or a part of a repair.
+    /// Whether the replica still has the items of a key that had expired at `time`, or unmerged answers of a
+    /// repair.
     pub(crate) fn has_unsettled_items(&self, state: &State, time: Stamp) -> bool {
         self.hidden.first().is_some_and(|(deadline, _)| deadline <= time)
             || 0 < items::reader(state).tree(items::STAGED).len()
     }
 
-    /// Whether the tombstones among these writes have gone, as far as they can.
+    /// Whether all tombstones among these writes that can be collected have been.
     pub(crate) fn has_collected(&self, writes: &VersionVector) -> bool {
         let has_any = |last: Dot| self.tombstones.range(Dot { counter: 0, ..last }..=last).next().is_some();
         self.collected.covers(writes) || !writes.iter().any(has_any)

@@ -1,5 +1,9 @@
-//! The store's part in a repair (`protocol::eventual::repair` has the steps): it answers a peer's requests, and stages and merges the
-//! answers to its own core's. Reading and merging can take long, so they are [`Job`]s, which run in steps between two entries.
+//! The store's part in a repair, by which a lagging eventually consistent replica fetches the writes that it
+//! lacks (`protocol::eventual::repair` has the steps).
+//!
+//! The store answers a peer's requests. It also stages the answers to its own replica's requests, and merges
+//! them once all have arrived. Reading and merging can take long, so they are [`Job`]s, which run in steps
+//! between two log entries.
 
 use super::item::{Change, Item, put_bytes, take_bytes};
 use super::items::{self, ITEMS, STAGED};
@@ -11,7 +15,7 @@ use quorate_core::wire::crdt::{ChangeRequest, Changes, Dot, Message, RequestId, 
 
 /// An answer holds at most this many bytes of changes, or one change.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
-/// The items that one step reads, and the changes that it merges.
+/// The most items that one step reads, and the most changes that it merges.
 const READ_PER_STEP: usize = 2048;
 const MERGED_PER_STEP: usize = 128;
 
@@ -20,19 +24,21 @@ pub(super) enum Job {
     Merge(Merge),
 }
 
-/// An answer to a `ChangeRequest` that is being read.
+/// The state of an answer to a `ChangeRequest` while its changes are being read.
 pub(super) struct Answer {
     id: RequestId,
     is_first: bool,
-    /// Whether it begins a round after the first.
+    /// Whether the answer begins a round of the repair other than the first. Only such an answer can end the
+    /// repair.
     may_be_last: bool,
     known: VersionVector,
     bytes_max: usize,
-    /// The answers that may follow this one. No entry runs between them, so all show the same state.
+    /// The number of answers that may follow this one. No entry runs between them, so all show the same
+    /// state.
     further: u64,
-    /// The leaves that are left, the next one last.
+    /// The remaining leaves of the Merkle tree, in reverse order.
     leaves: Vec<u16>,
-    /// The rank of the next item, once the current leaf is begun.
+    /// The position of the next item, or `None` at the start of a leaf.
     rank: Option<usize>,
     /// The last version that this answer or the previous one holds.
     cursor: Cursor,
@@ -64,14 +70,14 @@ impl Cursor {
     }
 }
 
-/// The staged answers are being merged.
+/// The state of the job that merges the staged answers.
 #[derive(Default)]
 pub(super) struct Merge {
     /// The source's vector in the current answer, its changes, and how many bytes of them are merged.
     vector: VersionVector,
     changes: Vec<u8>,
     done: usize,
-    /// Set if the source is a former host.
+    /// Set if the source is a removed replica (see `late`).
     conflicts: Option<Vec<late::Conflict>>,
 }
 
@@ -180,7 +186,7 @@ impl Replica {
         true
     }
 
-    /// Returns the id of the next answer.
+    /// Sends the answer, and returns the id of the next one.
     fn send_answer(&self, answer: &Answer, cursor: &[u8]) -> RequestId {
         let (id, is_first, is_last) = (answer.id, answer.is_first, answer.may_be_last && cursor.is_empty());
         let (vector, changes) = (self.vector.clone(), &answer.changes[..]);

@@ -1,4 +1,4 @@
-//! Keeps a key's ordinary record equal to what its items say, after a merge.
+//! Updates a key's ordinary record after a merge, so that it matches the key's CRDT items (see `item`).
 
 use super::item::{Item, Kind, Name, Version};
 use super::{Replica, expiry, items};
@@ -22,7 +22,7 @@ fn shown(state: &State, key: &[u8]) -> Option<Kind> {
     })
 }
 
-/// An item has changed.
+/// Updates the key's record after one of its items has changed from `old` to `new`.
 pub(super) fn update(replica: &mut Replica, state: &mut State, name: Name<'_>, old: &Item, new: &Item) {
     if expiry::is_local(state) && replica.hidden.contains(name.key) {
         rebuild(replica, state, name.key);
@@ -80,7 +80,8 @@ fn update_record(replica: &Replica, state: &mut State, name: Name<'_>, old: &Ite
     }
 }
 
-/// If the key has no record, shows its items of the next type. Only concurrent writes leave any.
+/// If the key has no record, builds one from its fields or members. A key has items of a second type only
+/// after concurrent writes.
 pub(super) fn reveal(replica: &Replica, state: &mut State, key: &[u8]) {
     if state.look(key).is_some() || !replica.may_have_elements(key) {
         return;
@@ -99,7 +100,7 @@ pub(super) fn deadline(state: &State, key: &[u8]) -> Stamp {
     deadline_and_dot(state, key).map_or(Stamp::ZERO, |(deadline, _)| deadline)
 }
 
-/// The same, with the write that has set it.
+/// Like `deadline`, with the dot of the write that has set it.
 pub(super) fn deadline_and_dot(state: &State, key: &[u8]) -> Option<(Stamp, Dot)> {
     let item = items::get(state, Name::of(key, Kind::Deadline));
     let last = item.values().into_iter().next()?;
@@ -135,7 +136,7 @@ fn hide(state: &mut State, Name { key, kind, element }: Name<'_>) {
     }
 }
 
-/// Runs a command without the checks of a client's: a merge cannot be refused.
+/// Runs a command without the checks that a client's command gets, because a merge cannot be refused.
 fn call(state: &mut State, op: Op, args: &[&[u8]]) {
     let (mut frame, reply) = (Vec::new(), &mut Reply::nowhere());
     batch::write(&mut frame, op, 0, args.iter().copied());

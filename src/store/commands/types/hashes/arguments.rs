@@ -31,7 +31,7 @@ pub(super) fn only_fields(mut args: Args<'_>) -> Result<FieldList<'_>, CommandEr
 
 /// The arguments of `HEXPIRE` and its variants after the key.
 pub(super) struct Expire<'a> {
-    /// It may have passed, and may be zero.
+    /// The deadline may have passed, and may be zero.
     pub deadline: Stamp,
     pub conditions: Conditions,
     pub fields: FieldList<'a>,
@@ -118,7 +118,8 @@ fn unknown(option: &[u8]) -> CommandError {
     CommandError::text(format!("ERR unknown argument: {shown}"))
 }
 
-/// Reads what follows `FIELDS`: a count, and `width` words for each field. `blob::mark_values` must find the same words.
+/// Reads the arguments after `FIELDS`: a count, and `width` words for each field. `blob::mark_values` must
+/// find the same words.
 fn take_fields<'a>(
     args: &mut Args<'a>,
     fields: &mut Option<FieldList<'a>>,

@@ -1,14 +1,14 @@
-//! How the deadlines of fields are stored, read and enforced.
+//! Stores, reads and enforces the expiry deadlines of hash fields.
 //!
-//! A hash with deadlines is a collection, whatever its size. Beside its fields it has two more trees, and its meta sums them up
-//! ([`FieldDeadlines`]):
+//! A hash with deadlines is a collection, whatever its size. Beside its fields it has two more trees, and its
+//! metadata summarises them ([`FieldDeadlines`]):
 //!
 //! ```text
 //! BY_NAME   hashed name -> deadline u64
 //! BY_TIME   (deadline, name) -> nothing
 //! ```
-//! Like a key, a field is invisible from the first entry whose timestamp has reached its deadline, and [`purge`] frees it in bounded steps.
-//! Changing a limit of this module needs a new feature level.
+//! Like a key, a field is invisible from the first log entry whose timestamp has reached its deadline, and
+//! [`purge`] frees it in bounded steps. Changing a limit of this module needs a new feature level.
 
 use super::FIELDS;
 use crate::commands::state::State;
@@ -24,7 +24,7 @@ use quorate_resp::events::Class;
 
 const BY_NAME: usize = 1;
 const BY_TIME: usize = 2;
-/// A purge ends after the field that takes its keys, names and values beyond this many bytes.
+/// A purge stops once the keys, names and values that it has freed reach this many bytes.
 const PURGED_BYTES: usize = 8 << 20;
 
 /// A hash with deadlines, as it is seen at one time.
@@ -42,7 +42,7 @@ impl<'a> Expiring<'a> {
     pub fn stored(self) -> Tree<'a> {
         self.reader.tree(FIELDS)
     }
-    /// Zero if the field has none, or is missing.
+    /// The field's deadline. Zero if the field has none, or is missing.
     pub fn deadline(self, key: Key<'_>) -> Stamp {
         let bytes = self.reader.tree(BY_NAME).get(key).and_then(<[u8]>::first_chunk);
         bytes.map_or(Stamp::ZERO, |bytes| Stamp(u64::from_le_bytes(*bytes)))
@@ -70,7 +70,8 @@ impl<'a> Expiring<'a> {
     }
 }
 
-/// Turns ranks among the visible fields of the hash at `key` into ranks among the stored ones, of which `expired` are not visible.
+/// Converts positions among the visible fields of the hash at `key` into positions among the stored fields,
+/// of which `expired` are not visible.
 pub(super) fn skip_expired(state: &mut State, key: &[u8], expired: usize, ranks: &mut [usize]) {
     let mut gaps = Vec::new();
     pass::scan(state, Subject::Key(key), Span::forward(BY_TIME, 0..expired), |hash, entry| {
@@ -78,7 +79,7 @@ pub(super) fn skip_expired(state: &mut State, key: &[u8], expired: usize, ranks:
         true
     });
     gaps.arrange();
-    // Each becomes the number of visible fields before it.
+    // Replace the position of each expired field with the number of visible fields before it.
     gaps.iter_mut().zip(0..).for_each(|(gap, earlier)| *gap = gap.saturating_sub(earlier));
     ranks.iter_mut().for_each(|rank| *rank += gaps.partition_point(|gap| *gap <= *rank));
 }
@@ -95,7 +96,7 @@ pub(crate) fn next_expiry(table: &Table, record: &Record, now: Stamp) -> Stamp {
     of_field.into_iter().chain(of_key).min().unwrap_or(Stamp::ZERO)
 }
 
-/// Adds the leaves that a command on this field reads.
+/// Adds the leaves that a command on this field reads to the prefetch plan.
 pub(crate) fn prefetch<'t>(plan: &mut Plan<'t>, hash: Reader<'t>, field: Key<'_>) {
     plan.add_key(hash.tree(super::FIELDS), field);
     if plan.add_key(hash.tree(BY_NAME), field) {
@@ -132,14 +133,16 @@ fn update_meta(editor: &mut Editor<'_>) {
     }
 }
 
-/// When `purge` has work next.
+/// The next time at which `purge` has work.
 #[inline]
 pub(crate) fn next_purge(state: &State) -> Option<Stamp> {
-    // The groups that replace a frozen one expire its fields. An edit here could reach them after the end of the copy.
+    // A group that a resize has frozen leaves expiry to the groups that replace it. An edit here could reach
+    // them after the end of the copy.
     state.table.field_deadlines().first().map(|(deadline, _)| deadline).filter(|_| !state.routing.is_frozen())
 }
 
-/// Frees up to `count` fields that had expired at `time`. A hash that has no others goes whole, and counts as one.
+/// Frees up to `count` fields that had expired at `time`. A hash whose fields have all expired is deleted as
+/// a whole, and counts as one field.
 #[inline(never)]
 pub(crate) fn purge(state: &mut State, time: Stamp, mut count: usize) {
     let mut bytes = 0;

@@ -20,7 +20,7 @@ const CONDITION_FAILED: i64 = 0;
 const CHANGED: i64 = 1;
 const DELETED: i64 = 2;
 
-/// More than the logical bytes of a deadline, beside two copies of its field's name.
+/// An upper bound of the accounted size of a deadline, not counting the two copies of its field's name.
 const DEADLINE_BYTES: usize = 48;
 
 pub(crate) fn run(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
@@ -131,7 +131,7 @@ fn hgetex(state: &mut State, op: Op, key: &[u8], args: Args<'_>, reply: &mut Rep
     if let Expiry::At(deadline) = expiry {
         admit_deadlines(state, &hash, fields.clone(), deadline)?;
     }
-    // As `Reply` counts them.
+    // Add the overhead that `Reply` counts for each element.
     let sizes = fields.clone().map(|name| 24 + value_of(state, &hash, name).map_or(0, <[u8]>::len));
     let bytes = sizes.sum();
     state.entry.reserve.admit(bytes, state.level)?;
@@ -174,7 +174,8 @@ fn deadline_of(state: &mut State, hash: &Writer<'_>, name: &[u8]) -> Option<Stam
     hash.read(state)?.deadline(name)
 }
 
-/// As in Redis, a full store still sets deadlines, because they free memory later.
+/// Checks that the new deadlines fit in memory. As in Redis, a full store still sets deadlines, because they
+/// free memory later.
 fn admit_deadlines(state: &mut State, hash: &Writer<'_>, fields: FieldList<'_>, deadline: Stamp) -> Outcome {
     if state.entry.memory_max == 0 || deadline <= state.now {
         return Ok(());

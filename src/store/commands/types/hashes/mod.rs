@@ -1,8 +1,10 @@
-//! Commands on hashes. A small hash is a record of `Fields`. From feature level 3 on, a write turns a large one into a collection with
-//! one tree, from hashed names to values. From level 5 on, so does the first deadline of a field.
+//! Commands on hashes. A small hash is a record of `Fields`. From feature level 3 on, a write turns a large
+//! one into a collection (see `collection`) with one tree, which maps hashed names to values. From level 5
+//! on, so does setting the first deadline on a field.
 //!
 //! - [`Hash`] reads a hash in any form, and `writer` changes one.
-//! - `deadlines` stores and enforces the deadlines of fields. `expiry` has their commands, and `arguments` parses those.
+//! - `deadlines` stores and enforces the deadlines of fields. `expiry` has their commands, and `arguments`
+//!   parses those.
 
 mod arguments;
 pub(crate) mod deadlines;
@@ -31,7 +33,7 @@ use writer::{Expiry, Writer};
 
 const FIELDS: usize = 0;
 
-/// A hash in any form, to be read. It shows no expired field.
+/// A read-only view of a hash in any form. It hides expired fields.
 #[derive(Clone, Copy)]
 pub(crate) enum Hash<'a> {
     Fields(&'a Table, &'a Fields),
@@ -94,7 +96,7 @@ impl<'a> Hash<'a> {
     fn hides(self, key: Key<'_>) -> bool {
         matches!(self, Hash::Expiring(hash) if hash.is_expired(key))
     }
-    /// The stored field with this rank.
+    /// The stored field at this position.
     fn at(self, rank: usize) -> Option<(&'a [u8], &'a [u8])> {
         let tree = match self {
             Hash::Fields(_, fields) => return fields.items().get(rank).map(|it| (it.name(), it.value())),

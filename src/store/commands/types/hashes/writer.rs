@@ -1,4 +1,4 @@
-//! [`Writer`]: changes a hash in any of its forms, and moves it to the form that it needs.
+//! [`Writer`]: changes a hash in any of its storage forms, and converts it to another form when needed.
 
 use super::deadlines::{self, Expiring};
 use super::{FIELDS, Hash};
@@ -12,8 +12,8 @@ use crate::table::record::{Record, View};
 use quorate_core::base::{Arrange, Stamp, level};
 use quorate_resp::events::Class;
 
-/// A hash with several fields and more logical bytes, or with more than `ORDERED_MAX` fields, becomes a collection. Changing either
-/// limit needs a new feature level.
+/// A hash becomes a collection if it has several fields and a larger logical size than this, or more than
+/// `ORDERED_MAX` fields. Changing either limit needs a new feature level.
 const RECORD_BYTES_MAX: u64 = 256 << 10;
 
 /// What setting a field does to its deadline.
@@ -24,7 +24,7 @@ pub(super) enum Expiry {
     At(Stamp),
 }
 
-/// As in `Hash`. A key that does not exist has the first.
+/// The storage form, as in `Hash`. A key that does not exist counts as `Fields`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Form {
     Fields,
@@ -32,7 +32,7 @@ enum Form {
     Expiring,
 }
 
-/// A key that holds a hash or nothing, to be changed.
+/// Changes the hash at a key, which may not exist yet.
 pub(super) struct Writer<'k> {
     record: Locator<'k>,
     form: Form,
@@ -129,7 +129,7 @@ impl<'k> Writer<'k> {
             Form::Paged => return Ok(self.edit(state)?.remove(FIELDS, Key::hashed(name))),
             Form::Fields => {}
         }
-        // Every update counts as a change for WATCH.
+        // Every update counts as a change for WATCH, so skip it if the field is missing.
         if !state.table.watches().is_empty() && self.read(state).and_then(|hash| hash.get(name)).is_none() {
             return Ok(false);
         }

@@ -14,7 +14,7 @@ pub(super) struct AmbiguousName {
 }
 
 impl AmbiguousName {
-    /// `None` if it can only be a name.
+    /// Returns `None` if the text can only be a name.
     pub fn new(name: &str) -> Option<AmbiguousName> {
         let begins_operator = |(at, c): &(usize, char)| {
             0 < *at && "+-/%^".contains(*c) && name[at + 1..].starts_with(|c: char| c.is_ascii_digit())

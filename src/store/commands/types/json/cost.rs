@@ -1,7 +1,7 @@
-//! [`Cost`]: what a JSON command has done so far. Changing any number here needs a new feature level.
+//! [`Cost`]: counts the work that a JSON command has done so far. Changing any number here needs a new feature level.
 //!
-//! Against the work limit, parsed text counts its bytes, and an argument a quarter of them. Either counts at least 16 for each `[` and `{`.
-//! Scanned or skipped text counts a quarter of its bytes.
+//! A parsed document counts one unit of work per byte, and an argument a quarter of that. Either counts at
+//! least 16 for each `[` and `{`. Scanned or skipped text counts a quarter of a unit per byte.
 
 use super::parser::Dialect;
 use super::{Json, Path, level3};
@@ -15,11 +15,12 @@ use quorate_core::base::level;
 const VISIT_WORK: usize = 4;
 /// The least work of parsing or copying an array or an object, however short its text is.
 const CONTAINER_WORK: usize = 16;
-/// An argument counts for less than a stored document, because its sender has paid for its bytes already.
+/// An argument counts for less than a stored document, because its sender has already had to transmit its
+/// bytes.
 const ARGUMENT_BYTES_PER_WORK: usize = 4;
 const SCANNED_BYTES_PER_WORK: usize = 4;
 const PATH_BYTE_WORK: usize = 4;
-/// The unit of `Reply::looked_at`.
+/// The work that equals one unit of `Reply::looked_at`.
 const LOOK_WORK: usize = 32;
 
 /// A key and its document's text, as it is stored.
@@ -38,9 +39,9 @@ pub(super) struct Cost {
     level: u64,
     pub indexing: Indexing,
     pub visits: usize,
-    /// The text that was put into documents, with every copy.
+    /// The bytes of text that were put into documents, counting every copy.
     pub added_bytes: usize,
-    /// The text of the stored documents that were parsed.
+    /// The bytes of the stored documents that were parsed.
     parsed_bytes: usize,
     /// Invariant: 0 below `level::METERING`.
     other_work: usize,
@@ -54,11 +55,11 @@ impl Cost {
     pub fn new(level: u64, indexing: Indexing) -> Cost {
         Cost { level, indexing, visits: 0, added_bytes: 0, parsed_bytes: 0, other_work: 0 }
     }
-    /// What a write adds to the work of its entry.
+    /// The work that a write adds to its log entry.
     pub fn work(&self) -> u64 {
         (self.parsed_bytes + self.other_work + VISIT_WORK * self.visits) as u64
     }
-    /// What a read adds to the cost of its reply.
+    /// The cost that a read adds to its reply, in the unit of `Reply::looked_at`.
     pub fn looks(&self) -> usize {
         (self.parsed_bytes + self.other_work) / LOOK_WORK + VISIT_WORK * self.visits / LOOK_WORK
     }
@@ -72,8 +73,8 @@ impl Cost {
         self.add(PATH_BYTE_WORK * text.len());
         Path::parse(text, self.level)
     }
-    /// Like `parse_path`, but level 5 refuses a path that would change every value because of a misread filter. Later levels have
-    /// `AmbiguousName` instead.
+    /// Parses the path of a write. Like `parse_path`, but feature level 5 refuses a path that would change
+    /// every value because of a misread filter. Later levels have `AmbiguousName` instead.
     pub fn parse_target(&mut self, text: &[u8]) -> Result<Path, CommandError> {
         let path = self.parse_path(text)?;
         if path.dialect == Dialect::Level3
@@ -90,7 +91,8 @@ impl Cost {
     pub fn accepts_level_3(&self) -> bool {
         syntax::accepts_level_3(self.level)
     }
-    /// Returns the work, which each further copy of the argument costs again.
+    /// Counts the work of parsing an argument, and returns it. Each further copy of the argument costs that
+    /// work again.
     pub fn add_argument(&mut self, text: &[u8]) -> usize {
         let work = container_work(text).max(text.len() / ARGUMENT_BYTES_PER_WORK);
         self.add(work);
@@ -113,7 +115,7 @@ impl Cost {
         self.add(container_work(text).saturating_sub(text.len()));
         Ok(())
     }
-    /// Whether a command of many keys may go on to the next one.
+    /// Fails if a command on many keys has done too much work to go on to the next key.
     pub fn admit_next(&self) -> Outcome {
         let (work, limit) = (self.other_work as u64, 2 * WORK_MAX);
         if work <= limit {

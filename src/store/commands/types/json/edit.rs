@@ -21,7 +21,7 @@ enum Edit {
     Trim(i64, i64),
 }
 
-/// What an edit has done to one value.
+/// The result of an edit of one value.
 enum Edited {
     Nothing,
     Length(usize),
@@ -29,13 +29,13 @@ enum Edited {
     Popped(String),
 }
 
-/// An index that may count from the end.
+/// Converts an index that may count from the end into one that counts from the start.
 pub(super) fn from_start(index: i64, len: usize) -> i64 {
     if index < 0 { index + len as i64 } else { index }
 }
 
 impl Edit {
-    /// Its event, and how an error names the type that it needs.
+    /// The edit's keyspace event, and the end of the error message for a value of the wrong type.
     fn names(&self) -> (&'static str, &'static str) {
         match self {
             Edit::Clear => ("json.clear", ""),
@@ -127,7 +127,7 @@ pub(super) fn run(
         if op == Op::JsonClear { outermost(found.iter().collect()) } else { found.iter().collect() };
     check_copies(&locations, depth, size, cost)?;
     let mut results = BTreeMap::from_iter(locations.iter().map(|location| (*location, None)));
-    // Descendants come first: once their ancestor has changed, their locations mean something else.
+    // Edit descendants first, because a change of their ancestor would invalidate their locations.
     for (location, result) in results.iter_mut().rev() {
         *result = document.descend(location).map(|value| edit.apply(value)).transpose()?.flatten();
     }

@@ -1,4 +1,5 @@
-//! Evaluates the filters of a path. Every step counts as a visit.
+//! Evaluates the filters of a JSONPath. Every step counts as a visit, which is the unit of the work limit for
+//! paths.
 
 use super::parser::Dialect;
 use super::path::{Filter, Function, Operand, Operator};
@@ -10,7 +11,7 @@ use std::cmp::Ordering;
 /// The values of an operand. The usual one or none need no allocation.
 enum Values<'a> {
     One(Cow<'a, Json>),
-    /// Invariant: not exactly one.
+    /// Invariant: the length is not 1.
     List(Vec<&'a Json>),
 }
 
@@ -26,7 +27,7 @@ impl Values<'_> {
             Values::List(values) => either(&[], values),
         }
     }
-    /// The set that it stands for on the right of `in`: the elements of one array, or several matches.
+    /// The set that the values stand for on the right of `in`: the elements of one array, or several matches.
     fn elements(&self) -> impl Iterator<Item = &Json> {
         match self {
             Values::One(value) => either(value.as_array().unwrap_or_default(), &[]),
@@ -83,7 +84,7 @@ impl<'a> Walk<'a, '_> {
             Operand::Literal(value) => Values::One(Cow::Borrowed(value)),
             Operand::Query { is_absolute, segments, .. } => {
                 let (root, from) = (self.root, if *is_absolute { self.root } else { current });
-                // To a filter within this query, RedisJSON's `$` is the value at which the query began.
+                // In RedisJSON, `$` in a filter within this query means the value at which the query began.
                 if self.dialect == Dialect::Redis {
                     self.root = from;
                 }
@@ -105,7 +106,7 @@ impl<'a> Walk<'a, '_> {
         })
     }
 
-    /// Like `values`, but a static query costs only a visit for each segment.
+    /// Like `values`, but a query of only names and indexes costs just one visit for each segment.
     fn compared<'o>(&mut self, operand: &'o Operand, current: &'a Json) -> Result<Values<'o>, TooCostly>
     where
         'a: 'o,

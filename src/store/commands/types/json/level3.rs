@@ -1,4 +1,5 @@
-//! How a path was read before `level::METERING`. Old log entries and index definitions depend on every detail, also on the errors.
+//! Parses JSON paths as feature level 3 does, that is, below `level::METERING`. Old log entries and index
+//! definitions depend on every detail, including the errors.
 
 use super::parser::{self, Dialect};
 use super::path::{Filter, Operand, PATH_DEPTH_MAX, Segment, Selector};
@@ -8,7 +9,8 @@ pub(super) fn parse(text: &str) -> parser::ParsedPath {
         .map_err(|_| "see RFC 9535 for the syntax".into())
 }
 
-/// Rewrites what RedisJSON accepts beyond the RFC: no leading `$`, a dot before a bracket, and names such as `a-b` or `1` after a dot.
+/// Rewrites RedisJSON's extensions into the syntax of RFC 9535: a missing leading `$`, a dot before a
+/// bracket, and names such as `a-b` or `1` after a dot.
 pub(super) fn standardize(text: &str) -> Result<String, String> {
     let body = match text.strip_prefix('$') {
         Some(rest) if rest.starts_with(['.', '[']) => rest.to_string(),
@@ -72,9 +74,10 @@ fn bracket_end(text: &str) -> Result<usize, String> {
     Err("a bracket is not closed".into())
 }
 
-/// The name in a negated test for existence that looks like a condition, as in `!(@.id NOT IN [1,2])`.
+/// Finds a name in a negated test for existence that looks like a condition, as in `!(@.id NOT IN [1,2])`.
 ///
-/// Level 3 takes an operator that it lacks for part of a name. No value has that member, so the negation selects them all.
+/// Level 3 reads an operator that it does not know as part of a name. No value has a member of that name, so
+/// the negation selects all values.
 pub(super) fn misread_condition(segments: &[Segment]) -> Option<&str> {
     segments.iter().flat_map(|segment| &segment.selectors).find_map(|selector| match selector {
         Selector::Filter(filter) => misread_in(filter, false),
@@ -106,5 +109,5 @@ fn has_operator(name: &str) -> bool {
     })
 }
 
-/// How the names of other functions end.
+/// The endings of the names of unsupported functions.
 const UNSUPPORTED: [&str; 4] = ["match", "search", "in", "_of"];

@@ -39,7 +39,7 @@ fn generated_commands_get_the_result_of_level_4_or_else_of_level_3() {
             assert_eq!(five, four, "{argv:?}");
             kept += 1;
         } else if matches(level::METERING).is_none_or(|found| Some(found) == matches(level::GROUPS)) {
-            // The next test covers the one refusal that stays to protect the document.
+            // Level 5 still refuses one kind of path, to protect the document. The next test covers it.
             let is_refused = three.0.starts_with('-') || five.0.contains("is not a supported condition");
             assert!(is_refused || five == three, "{argv:?}: {five:?} {three:?}");
             repaired += usize::from(!is_refused);
@@ -72,7 +72,7 @@ fn a_write_refuses_an_unknown_operator_that_would_select_everything() {
         assert!(ask(store, &["JSON.CLEAR", "d", path]).starts_with('-'));
         assert_eq!(ask(store, &["JSON.TYPE", "d", path]), r#"["object" "object"]"#);
     }
-    // Level 3 would take `id in` for a name, and set every element.
+    // Level 3 would read `id in` as a name, and set every element.
     assert!(ask(store, &["JSON.SET", "d", "$[?(!(@.id in [1,3]))]", "0"]).starts_with('-'));
     assert_eq!(text_of(store), document);
     assert_eq!(ask(store, &["JSON.SET", "d", "$[?@.shirt size==2].id", "5"]), "+OK");

@@ -68,7 +68,7 @@ impl Members {
             Members::Hashed(map) => map.entry(name).or_insert(Json::Null),
         }
     }
-    /// Asks `keeps` once for each member, in order.
+    /// Calls `keeps` once for each member, in order.
     pub(super) fn retain(&mut self, mut keeps: impl FnMut() -> bool) {
         match self {
             Members::Listed(list) => *list = std::mem::take(list).into_iter().filter(|_| keeps()).collect(),

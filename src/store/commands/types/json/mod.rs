@@ -51,7 +51,8 @@ use quorate_resp::Op;
 use quorate_resp::batch::Args;
 use std::borrow::Cow;
 
-/// Every replica parses a whole document in one step. Changing this needs a new feature level.
+/// The size limit of a document, because every replica parses a whole document in one step. Changing it needs
+/// a new feature level.
 const DOCUMENT_BYTES_MAX: usize = 16 * MIB;
 const FIELD: &[u8] = b"json";
 
@@ -80,7 +81,7 @@ pub(crate) fn document(table: &Table, record: &Record) -> Option<Json> {
     parse_bracketed(&joined(table, stored_in(table, fields))).ok()
 }
 
-/// The bytes that [`document`] parses.
+/// The number of bytes that [`document`] parses.
 pub(crate) fn document_bytes(table: &Table, record: &Record) -> usize {
     match record.view() {
         View::Object(Kind::Json, fields) => stored_in(table, fields).len(),
@@ -124,7 +125,7 @@ fn joined<'a>(table: &'a Table, value: Value<'a>) -> Cow<'a, [u8]> {
     }
 }
 
-/// The optional last argument. The default is the root, as a legacy path.
+/// Parses the optional path in the last argument. The default is the root, as a legacy path.
 fn last_path(mut args: Args<'_>, op: Op, cost: &mut Cost) -> Result<Path, CommandError> {
     match (args.next(), args.next()) {
         (text, None) if op.is_read() => cost.parse_path(text.unwrap_or(b".")),
@@ -137,7 +138,7 @@ fn no_key() -> CommandError {
     CommandError::text("ERR could not perform this operation on a key that doesn't exist")
 }
 
-/// `or` continues the sentence.
+/// The error for a missing path. `or` is appended to the message, as in " or not an array".
 fn no_path(path: &Path, or: &str) -> CommandError {
     CommandError::text(format!("ERR Path '{}' does not exist{or}", path.text))
 }

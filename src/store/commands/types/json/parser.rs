@@ -1,4 +1,4 @@
-//! Parses a path in one pass, without backtracking, so the time is linear in its length.
+//! Parses a JSONPath in one pass, without backtracking, so the time is linear in its length.
 
 use super::ambiguous::AmbiguousName;
 use super::members::Members;
@@ -6,7 +6,7 @@ use super::path::{Filter, Function, Operand, Operator, PATH_DEPTH_MAX, Segment, 
 use super::value::Json;
 use quorate_core::base::level;
 
-/// The rules of paths and commands.
+/// The syntax and semantics of paths and commands, which depend on the feature level.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub(super) enum Dialect {
     /// RFC 9535, except that a name in a filter may contain whitespace.
@@ -26,7 +26,8 @@ type Parsed<T> = Result<T, String>;
 const WHITESPACE: [char; 4] = [' ', '\t', '\r', '\n'];
 /// The largest integer of RFC 9535.
 const INTEGER_MAX: i64 = (1 << 53) - 1;
-/// Each with whether it is negated. A symbol comes before its prefixes.
+/// The comparison symbols, each with its operator and whether that is negated. A symbol comes before its
+/// prefixes.
 const SYMBOLS: [(&str, Operator, bool); 6] = [
     ("==", Operator::Equal, false),
     ("!=", Operator::Equal, true),
@@ -91,16 +92,17 @@ fn negated_if(is_negated: bool, filter: Filter) -> Filter {
 struct Parser<'t> {
     len: usize,
     rest: &'t str,
-    /// The open brackets, braces and parentheses.
+    /// The number of open brackets, braces and parentheses.
     depth: usize,
     is_redis: bool,
-    /// Describes the last query. Level 3 allows that only in an operand of a comparison.
+    /// Whether the last query had whitespace after a dot. Level 3 allows that only in an operand of a
+    /// comparison.
     has_space_after_dot: bool,
     ambiguous: Vec<AmbiguousName>,
 }
 
 impl<'t> Parser<'t> {
-    /// What follows `$` or `@`. With `implies_dot` the first segment has no dot of its own.
+    /// Parses the segments after `$` or `@`. With `implies_dot` the first segment has no leading dot.
     fn segments(&mut self, implies_dot: bool) -> Parsed<Vec<Segment>> {
         let (mut segments, mut has_space_after_dot) = (Vec::new(), false);
         let is_bare = self.rest.starts_with(|c| c == '*' || is_name_char(c));
@@ -199,7 +201,7 @@ impl<'t> Parser<'t> {
             is_negated = !is_negated;
         }
         if self.take("(") {
-            // Parentheses keep a node of their own, because they count as a visit.
+            // Parentheses get their own node in the syntax tree, because they count towards the work limit.
             return Ok(negated_if(is_negated, Filter::All(vec![self.until(")", Self::filter)?])));
         }
         let left = self.operand()?;
@@ -321,7 +323,7 @@ impl<'t> Parser<'t> {
         self.integer()
     }
 
-    /// Saturates at `INTEGER_MAX`, which lies beyond every array.
+    /// Parses an integer. It saturates at `INTEGER_MAX`, which exceeds the length of every array.
     fn integer(&mut self) -> Parsed<Option<i64>> {
         if !self.rest.starts_with(|c: char| c == '-' || c.is_ascii_digit()) {
             return Ok(None);
@@ -381,7 +383,8 @@ impl<'t> Parser<'t> {
         u16::from_str_radix(digits, 16).ok()
     }
 
-    /// Parses what lies between an opening bracket, which is taken, and `close`. Every recursion passes through here.
+    /// Parses the text between an opening bracket, which has been consumed, and `close`. Every recursion
+    /// passes through here.
     fn until<T>(&mut self, close: &str, inner: impl FnOnce(&mut Self) -> Parsed<T>) -> Parsed<T> {
         if self.depth == PATH_DEPTH_MAX {
             return Err(too_deep());
@@ -396,7 +399,7 @@ impl<'t> Parser<'t> {
     fn items<T>(&mut self, close: &str, item: fn(&mut Self) -> Parsed<T>) -> Parsed<Vec<T>> {
         if self.take(close) { Ok(Vec::new()) } else { self.until(close, |parser| parser.list(",", item)) }
     }
-    /// One item or more.
+    /// Parses one or more items with `separator` between them.
     fn list<T>(&mut self, separator: &str, item: fn(&mut Self) -> Parsed<T>) -> Parsed<Vec<T>> {
         let mut items = vec![item(self)?];
         while self.take(separator) {
@@ -411,7 +414,7 @@ impl<'t> Parser<'t> {
     fn skip_whitespace(&mut self) {
         self.rest = self.rest.trim_start_matches(WHITESPACE);
     }
-    /// Skips whitespace, whether or not the token follows.
+    /// Consumes `token` if it comes next. Whitespace is skipped either way.
     fn take(&mut self, token: &str) -> bool {
         self.skip_whitespace();
         let Some(rest) = self.rest.strip_prefix(token) else { return false };

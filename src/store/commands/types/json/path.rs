@@ -1,4 +1,4 @@
-//! [`Path`]: a parsed JSONPath, or a legacy path of RedisJSON, which is one without the leading `$`.
+//! [`Path`]: a parsed JSONPath, or a legacy path of RedisJSON, which lacks the leading `$`.
 
 use super::ambiguous::AmbiguousName;
 use super::level3;
@@ -10,7 +10,8 @@ use crate::error::{CommandError, Outcome};
 use quorate_core::base::level;
 
 pub(super) const PATH_BYTES_MAX: usize = 1024;
-/// Each nested filter can descend through the whole document, so this bounds the stack of the evaluation too.
+/// The deepest nesting of brackets and parentheses. Each nested filter can descend through the whole
+/// document, so this bounds the stack of the evaluation too.
 pub(super) const PATH_DEPTH_MAX: usize = 6;
 
 #[derive(Clone, Debug)]
@@ -20,7 +21,8 @@ pub(crate) struct Path {
     pub(super) segments: Vec<Segment>,
     pub(super) dialect: Dialect,
     is_legacy: bool,
-    /// Empty in the path of a JSON command below `level::ATOMICITY`.
+    /// The names in filters that may be conditions with an unknown operator. Empty in the path of a JSON
+    /// command below `level::ATOMICITY`.
     ambiguous: Vec<AmbiguousName>,
 }
 
@@ -53,7 +55,8 @@ pub(super) enum Filter {
 #[derive(Clone, Debug)]
 pub(super) enum Operand {
     Literal(Json),
-    /// It begins at `$` if it is absolute, and at `@` otherwise. A static one has only names and indexes.
+    /// A path within a filter. It begins at `$` if it is absolute, and at `@` otherwise. A static query has
+    /// only names and indexes.
     Query {
         is_absolute: bool,
         is_static: bool,
@@ -122,7 +125,8 @@ impl Path {
         Ok(Path { text: text.into(), segments, dialect, is_legacy, ambiguous })
     }
 
-    /// Refuses a path for an index or a search whose filter may have an unknown operator. No single document can tell.
+    /// Refuses a path for an index or a search if its filter may have an unknown operator. Such a path
+    /// applies to many documents, so no single document can resolve the ambiguity.
     pub fn check_unambiguous(&self) -> Outcome {
         self.ambiguous
             .iter()
@@ -130,7 +134,7 @@ impl Path {
             .map_or(Ok(()), |name| Err(name.refusal()))
     }
 
-    /// Evaluates `segments`, which are its own or the first of them, for a JSON command.
+    /// Evaluates `segments`, which are this path's segments or a prefix of them, for a JSON command.
     pub(super) fn select<'a>(
         &self,
         segments: &[Segment],
@@ -143,7 +147,8 @@ impl Path {
         Ok(Selection::of(segments, self.dialect, root, visits)?)
     }
 
-    /// The values at the path, or `None` once `visits`, which several paths can share, passes its limit.
+    /// Returns the values at the path, or `None` once the counter `visits`, which several paths can share,
+    /// exceeds its limit.
     pub fn select_counted<'a>(&self, root: &'a Json, visits: &mut usize) -> Option<Vec<&'a Json>> {
         Some(Selection::of(&self.segments, self.dialect, root, visits).ok()?.values().collect())
     }
@@ -155,8 +160,9 @@ impl Path {
     pub(super) fn is_root(&self) -> bool {
         self.segments.is_empty()
     }
-    /// At least the visits of an evaluation for each byte of a document, besides one for each segment. `None` unless the path selects
-    /// no value twice and none within another, and has no filter.
+    /// An upper bound of the values that an evaluation visits for each byte of a document, not counting one
+    /// visit for each segment. Returns `None` if the path has a filter, or may select a value twice or within
+    /// another.
     pub fn visits_per_byte(&self) -> Option<usize> {
         let is_simple = |segment: &Segment| {
             !segment.is_recursive

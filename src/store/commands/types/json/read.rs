@@ -1,4 +1,4 @@
-//! The commands that only read documents.
+//! The JSON commands that only read documents.
 
 use super::value::{Style, Text};
 use super::{Cost, Dialect, Json, Path, last_path, load, no_key, no_path, parse_stored, stored};
@@ -198,7 +198,7 @@ fn send(text: &Text<'_>, reply: &mut Reply<'_>, cost: &mut Cost) -> Outcome {
         return Err(TOO_LONG);
     }
     reply.bulk(&text.bytes);
-    // A reply counts only the bytes that fit.
+    // A reply is charged only for the bytes that fit, so charge the text here.
     if reply.is_too_long() {
         cost.add(text.bytes.len());
     }

@@ -1,4 +1,5 @@
-//! Finds the value at a path of names and indexes in a stored text, without parsing it. The text is compact, and each name has one spelling.
+//! Finds the value at a path of names and indexes in the stored text of a JSON document, without parsing it.
+//! This relies on the text being compact, and on each name having only one spelling.
 
 use super::path::{Segment, Selector};
 use super::value::Json;
@@ -9,25 +10,27 @@ use std::ops::Range;
 
 const BLOCK_BYTES: usize = 2048;
 
-/// Where a path leads. Positions count from the start of the stored text.
+/// The place that a path leads to. Positions count from the start of the stored text.
 pub(super) enum Target {
-    /// `item` also has the name of a member.
+    /// An existing value. `item` is where its element or member begins, including a member's name.
     Value { item: usize, value: Range<usize>, children: usize },
     /// Only the last name is missing. Its object closes at `end`.
     NewMember { end: usize, label: String },
 }
 
-/// A stored text, in its pieces.
+/// A scanner over the chunks of a stored text.
 pub(super) struct Scan<'a> {
-    /// The position, the chunk and the bytes of each.
+    /// For each chunk, its position in the text, its id if it is stored separately, and its bytes.
     pieces: Vec<(usize, Option<u64>, &'a [u8])>,
     summaries: &'a mut BlockSummaries,
-    /// The bytes and the members that it has passed, whether or not outlines have spared it the reading.
+    /// The bytes and the members that the scan has passed, including those that block summaries have let it
+    /// skip.
     pub bytes: usize,
     pub members: usize,
 }
 
-/// Gives `stops` each bracket and comma outside of strings, and returns the position of the first that it accepts.
+/// Calls `stops` for each bracket and comma outside of strings, and returns the position of the first for
+/// which it returns true.
 #[inline]
 fn find(text: &[u8], lexer: &mut Lexer, mut stops: impl FnMut(u8) -> bool) -> Option<usize> {
     let mut at = 0;
@@ -87,7 +90,8 @@ impl<'a> Scan<'a> {
         self.text(at).next()
     }
 
-    /// Passes `count` items of a container, or all that are left. Returns where the last of them ends, and the commas up to there.
+    /// Skips `count` items of an array or object, or all that are left. Returns where the last of them ends,
+    /// and the number of commas up to there.
     fn pass(&mut self, from: usize, count: usize) -> Option<(usize, usize)> {
         let (mut lexer, mut depth, mut commas) = (Lexer::Outside, 0i64, 0);
         for &(start, chunk, bytes) in &self.pieces[self.piece_of(from)..] {
@@ -156,9 +160,10 @@ impl<'a> Scan<'a> {
         Some(Ok(at))
     }
 
-    /// `None` if the path leads nowhere. Its segments must be static.
+    /// Finds the target of a path whose segments are all single names or indexes. Returns `None` if there is
+    /// none.
     pub fn follow(&mut self, segments: &[Segment]) -> Option<Target> {
-        // The text begins with a bracket of its own.
+        // Skip the square bracket that encloses the stored document.
         let (mut item, mut at) = (1, 1);
         for (number, segment) in (1..).zip(segments) {
             (item, at) = match (&*segment.selectors, self.byte(at)?) {

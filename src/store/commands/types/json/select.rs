@@ -5,7 +5,7 @@ use super::path::{Segment, Selector};
 use super::value::Json;
 use crate::error::CommandError;
 
-/// The values that one command may visit. Changing it needs a new feature level.
+/// The maximum number of values that one command may visit. Changing it needs a new feature level.
 pub(crate) const VISITS_MAX: usize = 4_000_000;
 /// Comparing or hashing this many bytes of strings counts as a visit.
 pub(super) const VISIT_BYTES: usize = 64;
@@ -21,14 +21,14 @@ impl From<TooCostly> for CommandError {
     }
 }
 
-/// A value, and the index of its step in the trail.
+/// A value, and the index of its entry in `Selection::trail`.
 type Node<'a> = (&'a Json, u32);
 const ROOT: u32 = u32::MAX;
 
-/// The values at a path, in the order of the RFC.
+/// The values that a path selects, in the order that RFC 9535 defines.
 pub(super) struct Selection<'a> {
     nodes: Vec<Node<'a>>,
-    /// For each visited value, the step to its parent and its position there.
+    /// For each visited value, the index of its parent's entry and its position within that parent.
     trail: Vec<(u32, u32)>,
 }
 
@@ -75,7 +75,8 @@ impl Locations {
     }
 }
 
-/// The value of `new` that has the names and indexes which `location` has in `old`.
+/// Finds the value in `new` that is reached by the same member names and array indexes as `location` in
+/// `old`.
 pub(super) fn follow<'n>(
     location: &[u32],
     mut old: &Json,

@@ -1,6 +1,8 @@
-//! Changes one place of a stored text, and shares the chunks around it.
+//! Edits one place in the stored text of a JSON document without parsing all of it. The new text reuses the
+//! chunks around the edit.
 //!
-//! Each command returns `None` if it has done nothing, and `write` must edit the parsed document instead. That decides all rare cases.
+//! A command returns `None` if it cannot make the edit here, as in all rare cases. It has then changed
+//! nothing, and `write` edits the parsed document instead.
 
 use super::scan::{Scan, Target};
 use super::value::DEPTH_MAX;
@@ -17,7 +19,7 @@ use std::ops::Range;
 
 type Spliced<T> = Result<Option<T>, CommandError>;
 
-/// The text that replaces a range.
+/// A byte range of the stored text, and its replacement.
 struct Edit(Range<usize>, String);
 
 /// The place that a command changes.
@@ -40,7 +42,7 @@ fn extend(scan: &Scan<'_>, end: usize, items: &str) -> Edit {
 }
 
 impl Site<'_> {
-    /// Returns whether it has put the value.
+    /// Returns whether the value was written.
     pub fn put(self, new: &Json, mode: Mode, event: &'static str) -> Spliced<bool> {
         if self.path.is_root() {
             return Ok(None);
@@ -79,7 +81,7 @@ impl Site<'_> {
         self.change(0, "json.numincrby", |scan, target, cost| {
             let Target::Value { value, children: 0, .. } = target else { return None };
             let old = parse(scan, &value, cost)?;
-            // The sum of a large integer depends on its neighbours.
+            // How a large integer is added depends on the other elements of its array.
             let is_plain = [&old, by].iter().all(|it| matches!(it, Json::Integer(_) | Json::Float(_)));
             let new = sum(&old, by, true).ok().filter(|_| is_plain)?;
             Some((Some(Edit(value, new.to_text())), new))
@@ -97,7 +99,7 @@ impl Site<'_> {
             let range = match (scan.byte(item - 1)?, scan.byte(value.end)?) {
                 (b',', _) => item - 1..value.end,
                 (_, b',') => item..value.end + 1,
-                // An emptied root goes with its key.
+                // Emptying the root also deletes the key, which is left to `write`.
                 _ if depth == 1 => return None,
                 _ => item..value.end,
             };
@@ -105,7 +107,7 @@ impl Site<'_> {
         })
     }
 
-    /// Makes the edit that `decide` returns, whose text nests `depth` levels.
+    /// Applies the edit that `decide` returns. `depth` is the nesting depth of the inserted text.
     fn change<T>(
         self,
         depth: usize,
@@ -113,7 +115,7 @@ impl Site<'_> {
         decide: impl FnOnce(&Scan<'_>, Target, &mut Cost) -> Option<(Option<Edit>, T)>,
     ) -> Spliced<T> {
         let Site { state, key, path, cost } = self;
-        // An index parses the whole document anyway.
+        // If a search index covers the key, the whole document is parsed anyway.
         if path.dialect == Dialect::Level3
             || !path.is_static()
             || DEPTH_MAX < path.segments.len() + depth
@@ -138,7 +140,8 @@ impl Site<'_> {
     }
 }
 
-/// The most bytes that an edit copies from chunks which a `COPY` keeps. It also rewrites the neighbours that it merges.
+/// An upper bound of the bytes that an edit copies from chunks shared by `COPY`. It includes the adjacent
+/// chunks, which the edit may merge.
 fn unshared_by(state: &State, reference: Reference<'_>, range: &Range<usize>) -> usize {
     let start = range.start.saturating_sub(CHUNK_BYTES);
     let near =

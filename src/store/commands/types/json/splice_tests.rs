@@ -1,4 +1,4 @@
-//! Edits of the stored text against those of the parsed document.
+//! Checks that editing the stored JSON text gives the same result as editing the parsed document.
 
 use super::tests::{ask, store_at};
 use super::{Json, joined, stored};
@@ -13,7 +13,7 @@ fn pick<'a, T>(prng: &mut Prng, all: &'a [T]) -> &'a T {
     &all[prng.below(all.len() as u64) as usize]
 }
 
-/// Its strings look like structure, and have up to about `bytes`.
+/// A random value. Its strings contain JSON punctuation, and are up to about `bytes` long.
 fn value(prng: &mut Prng, depth: u32, bytes: u64) -> Value {
     match prng.below(if depth == 0 { 3 } else { 8 }) {
         0 => pick(prng, &[json!(null), json!(true), json!(7), json!(-0.5), json!(u64::MAX), json!(i64::MAX)])
@@ -27,7 +27,7 @@ fn value(prng: &mut Prng, depth: u32, bytes: u64) -> Value {
     }
 }
 
-/// It mostly leads somewhere.
+/// A random path that usually exists in `at`.
 fn path(prng: &mut Prng, mut at: &Value) -> String {
     let mut path = String::from("$");
     while path == "$" || prng.chance(if at.is_array() || at.is_object() { 7 } else { 1 }, 10) {
@@ -50,7 +50,7 @@ fn text(store: &mut Store) -> Vec<u8> {
 }
 
 #[test]
-fn an_edit_of_the_text_equals_that_of_the_parsed_document_with_or_without_outlines() {
+fn an_edit_of_the_text_equals_that_of_the_parsed_document_with_or_without_summaries() {
     let mut summarized = 0;
     for (seed, (elements, bytes)) in
         [(1, 12), (3, 12), (8, 60), (20, 12_000), (500, 500)].into_iter().enumerate()
@@ -60,7 +60,7 @@ fn an_edit_of_the_text_equals_that_of_the_parsed_document_with_or_without_outlin
             json!({ "a": Value::from_iter((0..elements).map(|_| value(prng, 3, bytes))), "ab": {} })
                 .to_string();
         let [mut warm, mut cold, mut parsing] = [(); 3].map(|()| store_at(METERING, &document));
-        // Its index makes this store parse.
+        // A search index forces this store to parse the document for every edit.
         assert_eq!(ask(&mut parsing, &["FT.CREATE", "i", "ON", "JSON", "SCHEMA", "$.none", "TAG"]), "+OK");
         for _ in 0..if bytes < 100 { 600 } else { 60 } {
             let now: Value = serde_json::from_slice(&text(&mut warm)).unwrap();

@@ -1,4 +1,5 @@
-//! Paths against a library and against RedisJSON's rules, both feature levels, and the limits of documents and work.
+//! Tests JSON paths against a reference library and RedisJSON's rules, at feature levels 3 and 4, and the
+//! limits on documents and work.
 
 use super::path::{PATH_BYTES_MAX, PATH_DEPTH_MAX};
 use super::value::DEPTH_MAX;
@@ -11,7 +12,7 @@ use jsonpath_rust::JsonPath;
 use quorate_core::base::{NodeSet, Prng, Stamp, level};
 use quorate_core::wire::Entry;
 
-/// Its members are sorted, as `serde_json` sorts them.
+/// The members are sorted by name, as `serde_json` sorts them.
 pub(super) const DOCUMENT: &str =
     r#"{"a":[1,2.5,"x",[3,4,5],{"a":1,"b":[]},null],"b":{"a":{"a":2,"b":"x"},"b":true},"c":1}"#;
 
@@ -237,7 +238,8 @@ fn an_index_keeps_the_meaning_of_its_paths_after_a_restore() {
 
 #[test]
 fn level_3_keeps_its_results() {
-    // The document and the command. Then, for each level, how the reply begins and what is left.
+    // Each row has the document and the command and then, for each feature level, the start of the reply and
+    // the resulting document.
     for row in [
         r#"[{"i":1},{"i":3}];DEL|$[?(!(@.i in [1,2]))];:2;[];:1;[{"i":1}]"#,
         r#"[{"a b":1},2];DEL|$[?@.a b];:1;[2];-ERR invalid JSON path;[{"a b":1},2]"#,
@@ -333,7 +335,7 @@ fn a_full_store_deletes_values_unless_that_copies_shared_chunks() {
 
 #[test]
 fn text_that_does_not_fit_the_replies_still_counts() {
-    // Each reply has 26 MB, so the fourth is built in vain.
+    // Each reply has 26 MB, so the fourth is built but does not fit.
     let document = format!("{}{}0{}", "[".repeat(100), "0,".repeat(900), "]".repeat(100));
     let mut body = Vec::new();
     for _ in 0..4 {

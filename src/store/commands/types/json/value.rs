@@ -6,7 +6,8 @@ use indexmap::IndexMap;
 use quorate_core::base::Arrange;
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 
-/// Arrays and objects within each other. This is also the limit of the parser, so every stored document can be read again.
+/// The maximum nesting depth of arrays and objects. This is also the limit of the parser, so every stored
+/// document can be read again.
 pub(super) const DEPTH_MAX: usize = 127;
 
 #[derive(Clone, PartialEq, Debug)]
@@ -57,14 +58,14 @@ impl Json {
     pub fn as_str(&self) -> Option<&str> {
         if let Json::String(text) = self { Some(text) } else { None }
     }
-    /// The compact text.
+    /// Serialises the value without whitespace.
     pub fn to_text(&self) -> String {
         let mut text = Text::new(Style::default(), usize::MAX);
         text.value(self);
         String::from_utf8_lossy(&text.bytes).into_owned()
     }
 
-    /// `None` unless it fits an `i64` or a `u64`.
+    /// Returns `None` unless `number` fits an `i64` or a `u64`.
     pub(super) fn of_integer(number: i128) -> Option<Json> {
         number.try_into().map(Json::Integer).or(number.try_into().map(Json::Unsigned)).ok()
     }
@@ -98,7 +99,7 @@ impl Json {
             _ => None,
         }
     }
-    /// `None` unless it is an array or an object.
+    /// Returns `None` unless the value is an array or an object.
     pub(super) fn child_count(&self) -> Option<usize> {
         match self {
             Json::Array(elements) => Some(elements.len()),
@@ -121,7 +122,7 @@ impl Json {
         let is_container = matches!(self, Json::Array(_) | Json::Object(_));
         usize::from(is_container) + self.children().map(Json::depth).max().unwrap_or(0)
     }
-    /// The values and names within it. Each takes two bytes of text or more.
+    /// Counts the nested values and member names. Each takes at least two bytes of text.
     pub(super) fn item_count(&self) -> usize {
         let per_child = if matches!(self, Json::Object(_)) { 2 } else { 1 };
         self.children().map(|child| per_child + child.item_count()).sum()
@@ -136,7 +137,8 @@ impl Json {
             _ => {}
         }
     }
-    /// Applies a merge patch (RFC 7396). Returns how many members its removals have passed over.
+    /// Applies a merge patch (RFC 7396). Returns how many members were scanned to remove members, as a
+    /// measure of the work.
     pub(super) fn merge(&mut self, patch: Json) -> usize {
         let Json::Object(changes) = patch else {
             *self = patch;

@@ -1,4 +1,5 @@
-//! The commands that change documents. Unless `splice` can do it, each edits a parsed copy and stores its text. One that fails changes nothing.
+//! The commands that change JSON documents. Unless `splice` can edit the stored text directly, a command
+//! edits a parsed copy and stores its text. A command that fails changes nothing.
 
 use super::path::{Segment, Selector};
 use super::select::{Locations, count, follow};
@@ -21,7 +22,7 @@ use quorate_resp::batch::Args;
 use quorate_resp::events::Class;
 use std::iter::repeat_n;
 
-/// `JSON.MSET` measures a document again once it has added this much text to it.
+/// `JSON.MSET` checks a document's size again after adding this many bytes to it.
 const UNMEASURED_BYTES_MAX: usize = DOCUMENT_BYTES_MAX / 4;
 
 pub(super) fn run(
@@ -147,7 +148,7 @@ fn set(
     Ok(())
 }
 
-/// Like `load`, but a document that can only be replaced whole is not parsed.
+/// Like `load`, but skips parsing if the command can only replace the whole document.
 fn load_for(
     state: &State,
     key: &[u8],
@@ -161,11 +162,11 @@ fn load_for(
     load(state, key, cost)
 }
 
-/// A document of `JSON.MSET`. It is parsed only from its first change to its last.
+/// A document that `JSON.MSET` changes. It is held in parsed form only from its first change to its last.
 #[derive(Default)]
 struct Rewrite {
     changes_left: usize,
-    /// The stored text and the arguments.
+    /// The total length of the stored text and of the new values.
     input_bytes: usize,
     parsed: Option<Json>,
     /// The stored document, if the paths are resolved in it instead of in `parsed`.
@@ -191,7 +192,8 @@ fn mset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut
         rewrite.changes_left += 1;
         rewrite.input_bytes += Value::of(value, state.level).len();
     }
-    // Key by key, only one document is parsed at a time. But the order decides which error comes first, so level 3 keeps it if memory allows.
+    // If the changes are grouped by key, only one document is parsed at a time. But the order decides which
+    // error is reported, so feature level 3 keeps the order of the arguments if memory allows.
     let repeated =
         rewrites.values().filter(|rewrite| 1 < rewrite.changes_left).map(|rewrite| rewrite.input_bytes);
     if dialect != Dialect::Level3 || DOCUMENT_BYTES_MAX < repeated.sum() {
@@ -231,7 +233,8 @@ fn mset(state: &mut State, mut args: Args<'_>, reply: &mut Reply<'_>, cost: &mut
 }
 
 impl Rewrite {
-    /// RedisJSON resolves all paths before the first change. If it would refuse one, each path sees the earlier changes instead.
+    /// Copies the document to `original`, because RedisJSON resolves all paths before the first change. If
+    /// RedisJSON would refuse a path, no copy is kept, and each path sees the earlier changes instead.
     fn keep_original<'a>(
         &mut self,
         state: &State,
@@ -262,7 +265,7 @@ impl Rewrite {
         Ok(())
     }
 
-    /// Returns whether it has put the value anywhere.
+    /// Applies one change. Returns whether the value was written anywhere.
     fn change(
         &mut self,
         state: &State,
@@ -305,13 +308,14 @@ impl Rewrite {
     }
 }
 
-/// The path to an object and the name of its member, if the path can add one.
+/// If the path can add a member to an object, returns the path to that object and the member's name.
 fn new_member(path: &Path) -> Option<(&[Segment], &str)> {
     let (last, parents) = path.segments.split_last().filter(|_| path.is_static())?;
     if let [Selector::Name(name)] = &*last.selectors { Some((parents, name)) } else { None }
 }
 
-/// Sets the places of `root` that the path selects in `original`. Returns how many it has set, and how many it should have.
+/// Sets the places of `root` that the path selects in `original`. Returns how many places were set, and how
+/// many should have been.
 fn put_resolved(
     original: &Json,
     root: &mut Json,
@@ -347,7 +351,7 @@ pub(super) fn outermost(mut locations: Vec<&[u32]>) -> Vec<&[u32]> {
     locations
 }
 
-/// Returns whether it has put the value anywhere.
+/// Returns whether the value was written anywhere.
 fn put(
     document: &mut Option<Json>,
     path: &Path,
@@ -371,7 +375,8 @@ fn put(
     match mode {
         Mode::IfPresent if locations.is_empty() => return Ok(false),
         Mode::Merge if is_level_3 && value == Json::Null => _ = remove(root, locations),
-        // Level 3 deletes with this patch, so it replies OK where level 4 refuses to add a value.
+        // At feature level 3 a `null` patch deletes, so the reply is OK even where level 4 refuses to add a
+        // value.
         Mode::Merge if locations.is_empty() && value == Json::Null && cost.accepts_level_3() => {
             let is_set = add(root, path, value, cost).unwrap_or(true) || new_member(path).is_none();
             return Ok(count(&mut cost.visits, 0).map(|()| is_set)?);
@@ -385,7 +390,7 @@ fn put(
             let original = cost.copy(root);
             for location in locations {
                 if let Some(target) = follow(location, &original, root, &mut cost.visits)? {
-                    // The patches can pass over the same members again and again.
+                    // Each patch may scan the same members again, so this counts as work.
                     count(&mut cost.visits, target.merge(value.clone()) / 4)?;
                 }
             }
@@ -479,7 +484,8 @@ fn del(state: &mut State, key: &[u8], path: &Path, cost: &mut Cost) -> Result<us
     Ok(removed)
 }
 
-/// Returns the number of removed values, without those that lie within another.
+/// Removes the values at `locations`. Returns their number, not counting those nested in another removed
+/// value.
 fn remove(root: &mut Json, locations: Vec<&[u32]>) -> usize {
     let mut removals: Vec<(&[u32], u32)> = outermost(locations)
         .into_iter()
@@ -514,7 +520,7 @@ fn numincrby(
     let (mut sums, mut integer_arrays) = (Vec::new(), SortedMap::new());
     let locations = locate(path, &path.segments, &document, cost)?;
     for location in locations.iter() {
-        // RedisJSON takes an integer above `i64::MAX` for a float, except in an array of integers.
+        // RedisJSON treats an integer above `i64::MAX` as a float, except in an array of integers.
         let is_large =
             matches!(by, Json::Unsigned(_)) || matches!(document.descend(location), Some(Json::Unsigned(_)));
         let is_exact = !is_large
@@ -599,7 +605,7 @@ fn arrappend(
     let append = |location: &[u32]| {
         let Some(Json::Array(elements)) = document.descend(location) else { return None };
         let copy = copies.next()?;
-        // Doubling would double the memory of the whole document.
+        // Growing the array by doubling could double the memory of the whole document.
         if elements.capacity() < elements.len() + copy.len() {
             elements.reserve_exact(copy.len() + elements.len() / 8);
         }
@@ -628,7 +634,8 @@ fn reply_lengths(path: &Path, lengths: Vec<Option<usize>>, reply: &mut Reply<'_>
     Ok(())
 }
 
-/// The text to store. It is incomplete if it is too long.
+/// Serialises the document in its stored form, which is enclosed in `[` and `]`. The text is cut short if it
+/// exceeds the size limit.
 fn bracketed(document: &Json) -> Vec<u8> {
     let mut text = Text::new(Style::default(), DOCUMENT_BYTES_MAX + 2);
     text.array([document]);
@@ -672,7 +679,7 @@ fn store_all(
         added += text.len();
         freed += stored(state, key)?.map_or(0, |old| freed_by(state, old));
     }
-    // A path can put one argument in many places, so the length of the command is no bound.
+    // A path can copy one argument to many places, so the length of the command does not bound the growth.
     if state.entry.memory_max != 0 && state.is_full_by(added.saturating_sub(freed) as u64) {
         return Err(state.out_of_memory());
     }
@@ -684,7 +691,7 @@ fn store_all(
     Ok(())
 }
 
-/// Stores a text that is `bracketed`.
+/// Stores a text in the form that `bracketed` returns.
 pub(crate) fn put_text(state: &mut State, key: &[u8], text: &[u8]) {
     let mut builder = Builder::default();
     builder.push(state, text);
@@ -692,7 +699,7 @@ pub(crate) fn put_text(state: &mut State, key: &[u8], text: &[u8]) {
     state.put_object_field(key, Kind::Json, FIELD, &value);
 }
 
-/// Turns any JSON text into one for `put_text`.
+/// Converts any JSON text to the form that `put_text` expects.
 pub(crate) fn normalize(text: &mut Vec<u8>) -> Outcome {
     check_size(text.len())?;
     *text = bracketed(&Json::parse(text)?);

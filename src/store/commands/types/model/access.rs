@@ -40,12 +40,12 @@ impl Model {
         }
         state.put_object_field(key, Kind::Model, HEADER, &out);
     }
-    /// Fails unless the round or version is retained or lies in the future.
+    /// Fails if the round or version `number` is too old to be retained.
     pub fn check_retained(&self, what: &'static str, number: u64) -> Result<(), ModelError> {
         let oldest = self.oldest();
         if number < oldest { Err(ModelError::Dropped { what, number, oldest }) } else { Ok(()) }
     }
-    /// A round without a field is empty.
+    /// Loads round `number`. A round that has no field in the record is empty.
     pub fn round(&self, state: &State, key: &[u8], number: u64) -> Round {
         let count = self.settings.workers;
         let bytes = field(state, key, &round_name(number));
@@ -70,7 +70,7 @@ impl Model {
 
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct Round {
-    /// When its first vector came, or zero.
+    /// When the round's first vector arrived, or zero.
     pub first_at: Stamp,
     /// The hash of the aggregate.
     pub digest: [u8; 32],
@@ -79,9 +79,11 @@ pub(crate) struct Round {
 
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub(crate) struct Contribution {
-    /// Identifies the vector that the worker pushed for this round. A late one counts in a later round.
+    /// Identifies the vector that the worker pushed for this round. A late vector is aggregated in a later
+    /// round.
     pub fingerprint: Option<[u8; 16]>,
-    /// Set if the worker has a vector in this round: by how many rounds it was late.
+    /// How many rounds late the worker's vector in this round was. `None` if the worker has no vector in this
+    /// round.
     pub lag: Option<u8>,
     pub distance: f64,
     pub weight: f64,
@@ -97,7 +99,7 @@ fn round_name(number: u64) -> Vec<u8> {
 }
 
 impl Round {
-    /// The workers that have a vector in it, ascending.
+    /// The workers that have a vector in this round, in ascending order.
     pub fn members(&self) -> Vec<usize> {
         (0..self.workers.len()).filter(|worker| self.workers[*worker].lag.is_some()).collect()
     }

@@ -20,14 +20,15 @@ use std::mem::take;
 const STEP_WORK: usize = 8 << 20;
 /// Rounds are aggregated within their commands until an entry has done this much work (`EntryContext::work`).
 const INLINE_WORK_MAX: u64 = 8 << 20;
-/// The selection among the vectors costs as much as this many coordinates, and storing a coordinate as much as this many pairs.
+/// Selecting among the vectors costs as much as this many coordinates. Storing a coordinate costs as much as
+/// comparing `STORING_PAIRS` pairs of values.
 const SELECTION_COORDINATES: u64 = 2048;
 const STORING_PAIRS: u64 = 64;
 const PAIRS_PER_SEARCH_WORK: u64 = 8;
 const PAIRS_PER_WORK: u64 = 64;
 const PUBLISHED_KEY_BYTES_MAX: usize = 256;
 
-/// The aggregations of one replica. No part of the state.
+/// This replica's aggregation in progress. It is not part of the replicated state.
 #[derive(Default)]
 pub(crate) struct Progress {
     job: Option<Box<Job>>,
@@ -48,7 +49,7 @@ impl Progress {
         let model = key[..key.len().min(PUBLISHED_KEY_BYTES_MAX)].escape_ascii().to_string();
         rounds.push(detect::Round { model, workers: members.iter().enumerate().map(sample).collect() });
     }
-    /// A snapshot has replaced the state.
+    /// Drops the running job, after a snapshot has replaced the state.
     pub fn restart(&mut self) {
         self.job = None;
     }
@@ -72,9 +73,9 @@ enum Phase {
 #[derive(Default)]
 struct Storing {
     outcome: Outcome,
-    /// The parameters and their velocity stay as they are.
+    /// The round was abandoned, so the parameters and their velocity do not change.
     is_abandoned: bool,
-    /// The chunks before it are stored and hashed.
+    /// The index of the next chunk to store and hash.
     next: usize,
     hasher: blake3::Hasher,
     aggregate: Builder,
@@ -82,7 +83,7 @@ struct Storing {
     velocity: Builder,
 }
 
-/// A job keeps its model's timer due until its last step.
+/// Whether a model's timer is due. It stays due until the last step of the model's job.
 #[inline]
 pub(crate) fn has_work(state: &State) -> bool {
     state.table.timers().first().is_some_and(|(due, _)| due <= now(state))
@@ -97,7 +98,7 @@ pub(crate) fn work_step(state: &mut State) {
             value.raise();
         }
     }
-    // No record refers yet to the chunks that are being stored.
+    // Collect chunks only while the job stores none, because no record refers to its new chunks yet.
     if state.local.models.job.as_ref().is_none_or(|job| matches!(job.phase, Phase::Free(_))) {
         collect::step(state);
     }
@@ -254,7 +255,8 @@ impl Storing {
     }
 }
 
-/// Counts the round as aggregated, drops the round that leaves the retained ones, and returns the vectors that are no longer needed.
+/// Marks the round as aggregated, drops the oldest round if it is no longer retained, and returns the vectors
+/// that are no longer needed.
 fn retire(state: &mut State, key: &[u8], model: &mut Model) -> Vec<Vector> {
     let (mut unused, oldest) = (vec![Vector::Velocity(model.aggregated)], model.oldest());
     model.aggregated += 1;

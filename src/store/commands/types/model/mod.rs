@@ -43,7 +43,7 @@ pub(crate) fn run(state: &mut State, op: Op, mut args: Args<'_>, reply: &mut Rep
     }
 }
 
-/// The integer argument `name`.
+/// Parses the integer argument `name`, which must lie in `range`.
 fn number(name: &'static str, text: &[u8], range: RangeInclusive<u64>) -> Result<u64, CommandError> {
     let value =
         parse_i64(text).and_then(|value| u64::try_from(value).ok()).filter(|value| range.contains(value));

@@ -13,12 +13,13 @@ use quorate_learn::aggregate::{self, Pipeline, Rule, VECTORS_MAX};
 use quorate_resp::batch::Args;
 
 const DIMENSION_MAX: u64 = 64 << 20;
-/// The values of all vectors of a round. It bounds how long the group waits for one aggregation.
+/// The maximum number of values in all vectors of a round. It bounds how long the group waits for one
+/// aggregation.
 const ROUND_VALUES_MAX: u64 = 1 << 30;
 const STALENESS_MAX: u64 = 64;
 const META_BYTES_MAX: usize = 256 << 10;
 const WITHOUT_VALUE: [&str; 3] = ["NNM", "ARC", "ABANDON"];
-/// The last three need feature level 4.
+/// The options of `MODEL.CREATE`. The last three need feature level 4.
 const OF_CREATE: [&str; 15] = [
     "DIM",
     "WORKERS",
@@ -184,7 +185,7 @@ impl Settings {
         Some(Pipeline { seed: round, trusted, ..self.method })
     }
 
-    /// n - f: the vectors with which a round closes at its deadline.
+    /// `n - f`, the number of vectors that a round needs to close at its deadline.
     pub fn quorum(&self) -> usize {
         self.workers - self.method.faulty
     }

@@ -16,13 +16,13 @@ use quorate_resp::batch::Args;
 /// The timer of a model with a closed round that is not yet aggregated.
 const AT_ONCE: Stamp = Stamp(1);
 
-/// The log's time. It is never zero, which stands for no time.
+/// The timestamp of the current log entry, but at least 1, because zero means that a time is unset.
 #[inline]
 pub(super) fn now(state: &State) -> Stamp {
     state.now.max(AT_ONCE)
 }
 
-/// The native client that sent the entry.
+/// The native client (the proxy `quorate client`) that submitted the entry, if one did.
 pub(super) fn native_client(state: &State) -> Option<NodeId> {
     Some(sender_of(state.group, state.entry.origin.node)).filter(|node| is_client(*node))
 }
@@ -61,13 +61,15 @@ pub(super) fn push(state: &mut State, key: &[u8], mut args: Args<'_>) -> Outcome
     counted.save(state, key, target);
     vectors::put(state, key, Vector::Input { round: target, worker }, vector);
     model.close_rounds(state, key);
-    // The bytes of the vectors pay for their coordinates, but not for the selection among them.
+    // The size of the vectors already accounts for the work per coordinate, so only the selection among them
+    // is charged here.
     job::measure_rounds(state, &settings, model.open - open, 0);
     job::aggregate_if_small(state, key, &model);
     Ok(())
 }
 
-/// Returns whether the round was open. An abandoned round is one that has closed without vectors.
+/// Runs `MODEL.CLOSE`, and returns whether the round was open. An abandoned round is stored as a closed round
+/// without vectors.
 pub(super) fn close(state: &mut State, key: &[u8], mut args: Args<'_>) -> Result<bool, CommandError> {
     let mut model = Model::load(state, key)?;
     let (settings, open) = (model.settings, model.open);
@@ -110,7 +112,8 @@ pub(super) fn close(state: &mut State, key: &[u8], mut args: Args<'_>) -> Result
 }
 
 impl Model {
-    /// Fails unless `sender` may push for `worker`. A native client is then bound to it.
+    /// Fails unless `sender` may push for `worker`. The first push of a native client binds that client to
+    /// the worker.
     fn bind(&mut self, worker: usize, sender: Option<NodeId>) -> Result<(), ModelError> {
         let client = sender.map_or(0, |sender| sender.0);
         match self.clients[worker] {

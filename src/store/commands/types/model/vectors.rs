@@ -10,7 +10,7 @@ use quorate_core::base::level;
 use quorate_learn::aggregate::check_bytes;
 use quorate_resp::blob::Reference;
 
-/// The values of a chunk, the unit in which vectors are read and written.
+/// The number of values in a chunk, the unit in which vectors are read and written.
 pub(super) const CHUNK_VALUES: usize = CHUNK_BYTES / 4;
 const INLINE_INPUT_BYTES_MAX: usize = 1024;
 static ZEROS: [u8; CHUNK_BYTES] = [0; _];
@@ -78,7 +78,8 @@ pub(super) fn put(state: &mut State, key: &[u8], vector: Vector, Checked { argum
         remove(state, key, vector);
     }
     let stored = match (vector, value_of(argument)) {
-        // The record would grow to megabytes, which a digest hashes in one step.
+        // Stored inline, the vectors would grow the record to megabytes, and a digest hashes a record in one
+        // step.
         (Vector::Input { .. }, Value::Inline(bytes)) if INLINE_INPUT_BYTES_MAX < bytes.len() => {
             Reference::encode(bytes.chunks(CHUNK_BYTES).map(|chunk| put_chunk(state, chunk)))
         }
@@ -106,7 +107,8 @@ pub(super) fn remove(state: &mut State, key: &[u8], vector: Vector) {
     }
 }
 
-/// Reads the chunk `index`, which has `values` values, of any vector. An absent one, such as the first velocity, is zeros.
+/// Returns a function that reads chunk `index`, of `values` values, from any vector of the model. A missing
+/// vector, such as the first velocity, reads as zeros.
 pub(super) fn chunks_at<'s>(
     state: &'s State,
     key: &[u8],

@@ -1,6 +1,8 @@
-//! Unions, intersections and differences. Sets and sorted sets keep their members in the same order, so one code serves both.
+//! Computes unions, intersections and differences of sets and sorted sets. Both keep their members in hash
+//! order, so they share this code.
 //!
-//! That order is by hash. So large sources are combined in *windows*, equal ranges of hashes, whose pages fit the working memory.
+//! Large sources are combined one *window* at a time. The windows are equal ranges of hashes, small enough
+//! for their pages to fit the working memory.
 
 use super::result::{self, Gathered, Members};
 use crate::commands::reply::Reply;
@@ -16,9 +18,11 @@ use quorate_core::limits::REPLY_BYTES_MAX;
 use quorate_resp::Op;
 use std::ops::Range;
 
-/// The logical bytes of all sources in a window. Batches end with a window, so changing it needs a new feature level.
+/// The logical bytes of all sources in one window. Batches end at window boundaries, so changing this needs a
+/// new feature level.
 const WINDOW_BYTES: u64 = 2 << 20;
-/// The scores that a command may combine again because it repeats keys. Changing it needs a new feature level.
+/// The maximum number of members that a command may combine again because it repeats keys. Changing it needs
+/// a new feature level.
 const REPEATED_MAX: usize = 4 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -65,12 +69,12 @@ fn zero_if_nan(score: f64) -> f64 {
 #[derive(Clone, Copy)]
 pub(crate) struct Source<'k> {
     key: &'k [u8],
-    /// 0 if the key cannot be seen.
+    /// The number of members, or 0 if the key is missing or not visible.
     len: usize,
     /// Its logical bytes, or 0 if an earlier source has the same key.
     bytes: u64,
     pub weight: f64,
-    /// The same for sources with the same key, and below the number of sources.
+    /// Equal for sources with the same key, and less than the number of sources.
     id: usize,
 }
 
@@ -134,7 +138,7 @@ pub(crate) fn sources<'s, 'k>(
 pub(crate) struct Combination<'k> {
     operation: Operation,
     aggregate: Aggregate,
-    /// There is at least one.
+    /// Never empty.
     sources: Vec<Source<'k>>,
     windows: u64,
 }
@@ -153,12 +157,13 @@ impl<'k> Combination<'k> {
         Combination { operation, aggregate, sources, windows: windows.max(1) }
     }
 
-    /// The number of members. An intersection ends after `limit`.
+    /// Counts the members of the result. An intersection stops at `limit`.
     pub fn count(&self, state: &mut State, limit: usize, reply: &mut Reply<'_>) -> usize {
         self.gather(state, Gathered::up_to(0), |result| limit - result.len, reply).len
     }
 
-    /// The members, sorted by hash. If they cannot fit a reply, that has failed.
+    /// Returns the members of the result, sorted by hash. If they are too large for a reply, marks the reply
+    /// as overflowed and returns `None`.
     pub fn members(&self, state: &mut State, reply: &mut Reply<'_>) -> Option<Members> {
         let bytes_max = if level::ATOMICITY <= state.level { REPLY_BYTES_MAX } else { usize::MAX };
         let wanted = |result: &Gathered| if result.members.is_some() { usize::MAX } else { 0 };
@@ -191,7 +196,8 @@ impl<'k> Combination<'k> {
         })
     }
 
-    /// Computes the result, and charges for that. `wanted` says how many more members are of use.
+    /// Computes the result and charges its work to the command. `wanted` returns how many more members are
+    /// needed.
     fn gather(
         &self,
         state: &mut State,
@@ -220,7 +226,8 @@ impl<'k> Combination<'k> {
         result
     }
 
-    /// Passes on the result's members in one window, sorted by key. `replaced` is what a source's key had before the command.
+    /// Calls `found` for the result's members in one window, in key order. If the destination is also a
+    /// source, `replaced` has its key and its collection from before the command.
     fn combine(
         &self,
         table: &Table,
@@ -249,12 +256,14 @@ impl<'k> Combination<'k> {
     }
 }
 
-/// What an operation has looked at. It does not depend on the windows.
+/// Counts the members and bytes that an operation has examined. The counts do not depend on the number of
+/// windows.
 #[derive(Default)]
 struct Effort {
     members: usize,
     name_bytes: usize,
-    /// For each further source of a difference: the members that it was the first to remove, and the bytes of all that it had in common.
+    /// For each source of a difference after the first: how many members it removed that no earlier source
+    /// had, and the name bytes of all members that it shares with the first.
     subtractions: Vec<(usize, usize)>,
 }
 
@@ -262,7 +271,8 @@ impl Effort {
     fn add_subtractions(&mut self, sources: &[Source<'_>], level: u64) {
         let mut left = sources[0].len;
         for (other, (removed, name_bytes)) in sources[1..].iter().zip(&self.subtractions) {
-            // Older levels charge a lookup for each pair of a member and a key, and later replies depend on the charge.
+            // Older feature levels charge a lookup for each pair of a member and a key, and later replies
+            // depend on the charge.
             self.members += if level < level::METERING { left } else { sources[0].len.min(other.len) };
             self.name_bytes += if 0 < left { *name_bytes } else { 0 };
             left -= removed;
@@ -295,7 +305,7 @@ fn union<'s>(sources: &[Part<'s>], aggregate: Aggregate, effort: &mut Effort) ->
     members.collect()
 }
 
-/// `first` is the smallest source. A member is looked up once in a repeated key.
+/// `first` is the smallest source. Each member is looked up only once in a repeated key.
 fn intersection<'s>(
     first: Part<'s>,
     others: &[Part<'s>],
@@ -319,7 +329,8 @@ fn intersection<'s>(
     common.take(limit).collect()
 }
 
-/// Each other key costs as many lookups as the smaller of it and `first` has members.
+/// Subtracts `others` from `first`. For each distinct key, the members of the smaller of the two sets are
+/// looked up in the larger.
 fn difference<'s>(first: Part<'s>, others: &[Part<'s>], effort: &mut Effort) -> Vec<(Key<'s>, f64)> {
     let members: Vec<_> = first.scored().collect();
     let (mut is_kept, mut is_subtracted) = (vec![true; members.len()], vec![false; 1 + others.len()]);

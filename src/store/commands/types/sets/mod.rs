@@ -21,7 +21,7 @@ use quorate_resp::events::Class;
 
 const MEMBERS: usize = 0;
 
-/// Runs a command of this group.
+/// Runs a set command.
 pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     match op {
         Op::Sadd | Op::Srem => add_or_remove(state, op, args, reply),

@@ -14,12 +14,15 @@ use quorate_core::base::level;
 use quorate_resp::events::Class;
 use std::ops::Range;
 
-/// The logical bytes that a member takes in one tree beside its name, at most, and that a key takes beside its name.
+/// An upper bound of the logical bytes of a member in one tree, excluding its name. `KEY_BYTES` is the same
+/// for a key.
 const MEMBER_BYTES: u64 = 32;
 const KEY_BYTES: u64 = 256;
-/// Inserting these members of a result is measured. The estimate from the sizes of the sources covers the others.
+/// The insertion work is measured for at most this many members of a result. The estimate from the sizes of
+/// the sources covers the rest.
 const MEASURED_MEMBERS: usize = 128;
-/// What a member counts in a batch beside its name, which is also its least cost in a reply.
+/// The bytes that a member counts in a batch in addition to its name. This is also its minimum cost in a
+/// reply.
 const ITEM_BYTES: usize = 24;
 /// Batches shape the trees of a sorted set, so changing this or the next limit needs a new feature level.
 const BATCH_BYTES_MAX: usize = 16 << 20;
@@ -41,7 +44,7 @@ impl Members {
     pub fn len(&self) -> usize {
         self.items.len()
     }
-    /// Whether a batch takes more.
+    /// Whether the batch has space for more members.
     pub fn has_space(&self) -> bool {
         self.names.len() + ITEM_BYTES * self.len() < BATCH_BYTES_MAX
     }
@@ -57,7 +60,7 @@ impl Members {
     }
 }
 
-/// The size of a result, and its members unless they are too many.
+/// The size of a result, and its members unless they exceed `bytes_max`.
 pub(crate) struct Gathered {
     pub len: usize,
     pub name_bytes: u64,
@@ -84,7 +87,8 @@ impl Gathered {
     }
 }
 
-/// Refuses a command that would add or remove about this many bytes of a sorted set's members.
+/// Refuses a command that would add or remove too many bytes of a sorted set's members. `bytes` is an
+/// estimate.
 pub(crate) fn admit_reordered(state: &State, bytes: u64) -> Outcome {
     if bytes <= REORDERED_BYTES_MAX || state.level < level::ATOMICITY {
         return Ok(());
@@ -95,9 +99,11 @@ pub(crate) fn admit_reordered(state: &State, bytes: u64) -> Outcome {
     )))
 }
 
-/// Replaces `key` with a set or a sorted set of a result's members, or deletes it if there are none. Returns their number.
+/// Replaces `key` with a set or a sorted set of a result's members, or deletes it if there are none. Returns
+/// their number.
 ///
-/// `next_batch` computes a large result again, and returns whether more follows. It gets the collection that `key` had.
+/// For a large result, `next_batch` recomputes the next batch and returns whether more follow. It receives
+/// the previous collection at `key`.
 pub(crate) fn store(
     state: &mut State,
     (key, kind, event): (&[u8], Type, &'static str),

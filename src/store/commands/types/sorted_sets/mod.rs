@@ -26,7 +26,7 @@ const MEMBERS: usize = 0;
 /// The key is the score's order and the member, and the value is empty.
 pub(super) const SCORES: usize = 1;
 
-/// Runs a command of this group. A blocking command does not wait here.
+/// Runs a sorted-set command. A blocking command does not wait here.
 pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'_>) -> Outcome {
     use Op::*;
     match op {
@@ -63,7 +63,7 @@ pub(super) fn score_key(score: f64, member: &[u8]) -> Key<'_> {
     Key::new(score::order(score), member)
 }
 
-/// Sets the score of a member that has no entry among the scores.
+/// Sets the score of a member that has no entry in the `SCORES` tree.
 fn put(set: &mut Editor<'_>, member: Key<'_>, score: f64) {
     set.put(MEMBERS, member, &score::encode(score));
     set.add(SCORES, score_key(score, member.name), &[]);
@@ -102,7 +102,7 @@ fn remove_ranks(mut set: Editor<'_>, ranks: Range<usize>, event: &'static str) {
     set.finish(Class::SortedSet, event);
 }
 
-/// An element of an array that `random::begin_pairs` has begun.
+/// Writes one element of an array that `random::begin_pairs` has begun.
 fn write_member(reply: &mut Reply<'_>, member: &[u8], score: f64, has_scores: bool) {
     begin_pair(reply, has_scores);
     reply.bulk(member);
@@ -152,7 +152,7 @@ impl Flags {
         }))
     }
 
-    /// The score that a member gets, or `None` if the options leave it alone.
+    /// The member's new score, or `None` if the options forbid the change.
     fn new_score(&self, old: Option<f64>, given: f64) -> Result<Option<f64>, CommandError> {
         let Some(old) = old else { return Ok((!self.xx).then_some(given)) };
         let new = if self.incr { old + given } else { given };

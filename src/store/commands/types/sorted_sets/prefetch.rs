@@ -1,4 +1,5 @@
-//! The leaves that commands on a sorted set will read. One tree's entries lead to the other's, so this may take several rounds.
+//! Lists the tree leaves to read from disk before a command on a sorted set runs. The entries of one tree
+//! determine which leaves of the other are needed, so this may take several rounds.
 
 use super::{MEMBERS, SCORES, ranges, score, score_key, score_of};
 use crate::commands::types::collection::args::end_ranks;
@@ -9,7 +10,7 @@ use quorate_resp::Op;
 use quorate_resp::batch::Args;
 use std::ops::Range;
 
-/// `args` are those after the first.
+/// Adds the leaves that the command needs to `plan`. `args` excludes the first argument.
 pub(crate) fn add<'t>(plan: &mut Plan<'t>, op: Op, set: Reader<'t>, mut args: Args<'_>) {
     use Op::*;
     match op {
@@ -44,7 +45,7 @@ pub(crate) fn add<'t>(plan: &mut Plan<'t>, op: Op, set: Reader<'t>, mut args: Ar
     }
 }
 
-/// Returns the member's score, once that can be read.
+/// Adds the member's leaves to `plan`. Returns its score if the leaf that holds it is already in memory.
 fn add_member<'t>(plan: &mut Plan<'t>, set: Reader<'t>, member: &[u8]) -> Option<f64> {
     let key = Key::hashed(member);
     let score = plan.add_key(set.tree(MEMBERS), key).then(|| score_of(set, key))??;

@@ -18,7 +18,7 @@ use quorate_resp::Op;
 use quorate_resp::batch::Args;
 use std::ops::Range;
 
-/// The logical bytes of a member, beside the two copies of its name.
+/// The logical bytes of a member, excluding the two copies of its name.
 const MEMBER_BYTES: u64 = 40;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -29,7 +29,7 @@ enum By {
 }
 
 impl By {
-    /// `None` if an option decides.
+    /// Returns `None` if the command's options select the kind of range.
     fn of(op: Op) -> Option<By> {
         match op {
             Op::Zrevrange | Op::Zremrangebyrank => Some(By::Rank),
@@ -45,7 +45,7 @@ impl By {
 enum Cut<'a> {
     Start,
     End,
-    /// Before the scores of this order.
+    /// Before the members whose score has this `score::order`.
     Score(u64),
     BeforeName(&'a [u8]),
     AfterName(&'a [u8]),
@@ -68,7 +68,7 @@ impl<'a> Cut<'a> {
         }
     }
 
-    /// The number of members before it.
+    /// The number of members before this position.
     fn rank(self, tree: Tree<'_>) -> usize {
         match self {
             Cut::Start => 0,
@@ -128,7 +128,7 @@ fn within(ranks: Range<usize>, part: Range<usize>, is_reversed: bool) -> Range<u
     if is_reversed { ranks.end - end..ranks.end - start } else { ranks.start + start..ranks.start + end }
 }
 
-/// `key min max` of a command that has no options.
+/// Parses `key min max` for a command that has no options.
 fn parse_plain<'a>(op: Op, mut args: Args<'a>) -> Result<(&'a [u8], Bounds<'a>), CommandError> {
     let (key, bounds) = (next(&mut args)?, [next(&mut args)?, next(&mut args)?]);
     Ok((key, Bounds::parse(By::of(op).unwrap_or(By::Rank), bounds, false)?))
@@ -209,7 +209,8 @@ impl Options {
     }
 }
 
-/// Adds the leaves in which a range begins and ends, and returns its ranks once those can be read. `args` are those after the first.
+/// Adds the leaves in which a range begins and ends to `plan`. Returns the range's ranks if those leaves are
+/// already in memory. `args` excludes the first argument.
 pub(super) fn prefetch<'t>(
     plan: &mut Plan<'t>,
     op: Op,
@@ -224,7 +225,7 @@ pub(super) fn prefetch<'t>(
     let (bounds, mut is_ready) = (Bounds::parse(by, bounds, is_reversed).ok()?, true);
     if let Bounds::Cuts(min, max) = bounds {
         for cut in [min, max] {
-            // A range of names needs equal scores.
+            // A range by name assumes that all scores are equal, so the first member's score is used.
             let order =
                 |plan: &mut Plan<'t>| plan.add_ranks(tree, 0..1).then(|| tree.at(0))?.map(|it| it.key.order);
             let key = match cut {

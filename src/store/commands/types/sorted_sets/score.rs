@@ -26,7 +26,7 @@ fn parse_any(text: &[u8]) -> Option<f64> {
     decimal.or_else(hexadecimal).filter(|score| !score.is_nan())
 }
 
-/// A number that sorts as the score does. Both zeros have the same.
+/// Maps a score to an integer that sorts in the same order. `0.0` and `-0.0` map to the same integer.
 pub(super) fn order(score: f64) -> u64 {
     let bits = (score + 0.0).to_bits();
     if bits & SIGN == 0 { bits | SIGN } else { !bits }

@@ -1,4 +1,4 @@
-//! A stream in Redis's serialization.
+//! Converts streams to and from Redis's serialization format (RDB).
 
 use super::id::Id;
 use super::layout::{Stream, Writer, id_of};
@@ -7,7 +7,8 @@ use crate::error::Outcome;
 use crate::table::collection::Reader;
 use quorate_resp::rdb::{self, Counters, Piece, write};
 
-/// Commands add to counts, and reply with them as signed numbers.
+/// The cap on imported counters. It leaves space for commands to increase them and to return them as signed
+/// integers.
 const COUNT_MAX: u64 = 1 << 62;
 
 /// Adds the entries from `rank` on, until `out` has `bytes`. Returns the next rank and the number of nodes. `load` gives the bytes of a
@@ -25,7 +26,7 @@ pub(crate) fn encode_entries(
     (rank, nodes)
 }
 
-/// Adds what follows the entries.
+/// Encodes the part that follows the entries: the counters and the consumer groups.
 pub(crate) fn encode_tail(reader: Reader<'_>, out: &mut write::Value) {
     let stream = Stream::of(reader);
     let mut groups = Vec::new();
@@ -60,7 +61,7 @@ pub(crate) fn encode_tail(reader: Reader<'_>, out: &mut write::Value) {
     out.stream_tail((stream.len() as u64, first), counters, &groups, false);
 }
 
-/// Adds a piece to the stream at `key`. Doing that again changes nothing.
+/// Merges one decoded part of a serialized stream into the stream at `key`. It is idempotent.
 pub(crate) fn merge(state: &mut State, key: &[u8], piece: &Piece) -> Outcome {
     let mut writer = Writer::open(state, key)?;
     let (now, last, len) = (writer.now(), writer.read().meta.last, writer.read().len() as u64);

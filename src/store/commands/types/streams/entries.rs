@@ -13,7 +13,7 @@ use quorate_resp::batch::Args;
 
 /// Trimming with `~` removes entries in multiples of this number, as Redis does with its default node size.
 pub(super) const NODE_ENTRIES: usize = 100;
-/// The `LIMIT` of such a trimming if none is given.
+/// The default `LIMIT` of trimming with `~`.
 const TRIMMED_MAX: usize = 100 * NODE_ENTRIES;
 
 #[derive(Clone, Copy)]
@@ -30,13 +30,13 @@ struct Trimming {
     limit: Option<usize>,
 }
 
-/// A number that must not be negative.
+/// Parses a non-negative integer.
 fn natural(text: &[u8], error: &'static str) -> Result<usize, CommandError> {
     usize::try_from(integer(text)?).map_err(|_| CommandError::text(error))
 }
 
 impl Trimming {
-    /// Reads the values of `option` from `args`. Returns false if it is no trimming option.
+    /// Reads the values of `option` from `args`. Returns false if it is not a trimming option.
     fn parse(&mut self, option: &[u8], args: &mut Args<'_>) -> Result<bool, CommandError> {
         let is_known = is(option, "LIMIT") || is(option, "MAXLEN") || is(option, "MINID");
         let Some(mut value) = is_known.then(|| args.next()).flatten() else { return Ok(false) };

@@ -4,7 +4,7 @@ use crate::commands::reply::Reply;
 use crate::error::CommandError;
 use std::fmt;
 
-/// Milliseconds and a sequence number, ordered in that way.
+/// Milliseconds and a sequence number, compared in that order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub(super) struct Id(pub u128);
 
@@ -49,7 +49,7 @@ impl Id {
             _ => Id::parse_or(text, missing_sequence),
         }
     }
-    /// The first id of an interval. `(` excludes the given one.
+    /// Parses the first id of an interval. The prefix `(` makes the bound exclusive.
     pub fn parse_start(text: &[u8]) -> Result<Id, CommandError> {
         let Some(excluded) = text.strip_prefix(b"(") else { return Id::parse_limit(text, 0) };
         Id::parse(excluded)?.next().ok_or(CommandError::text("ERR invalid start ID for the interval"))

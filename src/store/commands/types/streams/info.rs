@@ -83,7 +83,7 @@ fn write_groups(state: &mut State, key: &[u8], reply: &mut Reply<'_>) {
     });
 }
 
-/// Three fields.
+/// Writes three fields of a map: `last-delivered-id`, `entries-read` and `lag`.
 fn write_progress(stream: Stream<'_>, group: Group, reply: &mut Reply<'_>) {
     group.last.write(field(reply, "last-delivered-id"));
     for (name, value) in [("entries-read", group.read.map(|read| read as i64)), ("lag", stream.lag(group))] {
@@ -94,7 +94,8 @@ fn write_progress(stream: Stream<'_>, group: Group, reply: &mut Reply<'_>) {
     }
 }
 
-/// Seven fields. Clients expect the two about Redis's radix tree, so they are estimated from the length.
+/// Writes seven fields of a map. Clients expect the two about Redis's radix tree, so they are estimated from
+/// the length.
 fn write_counters(stream: Stream<'_>, reply: &mut Reply<'_>) {
     let nodes = stream.len().div_ceil(NODE_ENTRIES);
     field(reply, "length").count(stream.len());
@@ -118,7 +119,7 @@ fn write_stream(stream: Stream<'_>, reply: &mut Reply<'_>) {
     }
 }
 
-/// Each list of entries has at most `count` of them.
+/// Writes the reply of `XINFO STREAM ... FULL`, with at most `count` entries in each list.
 fn write_full(state: &mut State, key: &[u8], count: usize, reply: &mut Reply<'_>) {
     let stream = Stream::reopen(state, key);
     let (len, groups) = (stream.len(), stream.groups().len());

@@ -34,13 +34,13 @@ pub(super) const PENDING: usize = 4;
 pub(super) const OWNED: usize = 5;
 pub(super) const NAMES: usize = 6;
 
-/// The logical bytes of a consumer beside its name, and of a pending entry.
+/// The logical bytes of a consumer, excluding its name. `PENDING_BYTES` is the same for a pending entry.
 const CONSUMER_BYTES: u64 = 56;
 pub(super) const PENDING_BYTES: u64 = 96;
 
-/// An entry of at most this many bytes is one value of its tree.
+/// An entry of at most this many bytes is packed into a single value of the `ENTRIES` tree.
 const PACKED_BYTES_MAX: usize = 64 << 10;
-/// The pending entries of a consumer that are removed together.
+/// How many of a consumer's pending entries are removed in one batch.
 const REMOVED_AT_ONCE: usize = 4096;
 const PACKED: u8 = 0;
 const SPREAD: u8 = 1;
@@ -98,7 +98,7 @@ impl Group {
 pub(super) struct Consumer<'a> {
     pub name: &'a [u8],
     number: u64,
-    /// When it last asked for entries, and when it last got one.
+    /// When the consumer last asked for entries. `active_at` is when it last received one.
     pub seen_at: u64,
     pub active_at: Option<u64>,
 }
@@ -203,7 +203,7 @@ fn id_ranks(tree: Tree<'_>, first: Id, last: Id) -> Range<usize> {
     ranks(first, last, |id| tree.rank(Key::new(id.ms(), &id.sequence().to_be_bytes())), || tree.len())
 }
 
-/// The ranks of all that a group has in a tree.
+/// The ranks of a group's entries in `tree`.
 fn group_ranks(tree: Tree<'_>, group: Group) -> Range<usize> {
     tree.rank(Key::new(group.number, &[]))..tree.rank(Key::new(group.number.saturating_add(1), &[]))
 }
@@ -224,7 +224,8 @@ impl<'s> Stream<'s> {
         Stream { reader, meta: Meta::decode(reader.meta()) }
     }
 
-    /// The stream at a key that the command has checked. It first frees what the command has loaded so far, if that is much.
+    /// Opens the stream at a key whose type the command has already checked. If the command has loaded many
+    /// pages, they are freed first.
     pub fn reopen(state: &'s mut State, key: &'s [u8]) -> Stream<'s> {
         state.table.relieve_scan();
         Stream::of(Subject::Key(key).read(&state.table))
@@ -255,7 +256,7 @@ impl<'s> Stream<'s> {
     pub fn first_id(self) -> Id {
         self.entries().at(0).map_or(Id::MIN, id_of)
     }
-    /// The bytes that an entry is stored in.
+    /// The stored size of an entry in bytes.
     pub fn weight(self, entry: Entry<'s>) -> usize {
         entry.value.len() + self.items(entry).map(<[u8]>::len).sum::<usize>()
     }
@@ -357,7 +358,7 @@ impl<'s> Stream<'s> {
     fn has_gap_from(self, id: Id) -> bool {
         0 < self.len() && self.meta.deleted_max != Id::MIN && id <= self.meta.deleted_max
     }
-    /// How many entries the stream ever had up to `id`, where its counters tell.
+    /// How many entries were ever added up to `id`, if the stream's counters determine that.
     fn added_up_to(self, id: Id) -> Option<u64> {
         let (Meta { last, deleted_max, added, .. }, first) = (self.meta, self.first_id());
         if added == 0 || self.len() == 0 && id <= last {
@@ -372,7 +373,7 @@ impl<'s> Stream<'s> {
         let is_known = (deleted_max == Id::MIN || deleted_max < first) && id <= first;
         is_known.then(|| added.saturating_sub(self.len() as u64) + u64::from(id == first))
     }
-    /// The group after it has been delivered its next entry, `id`.
+    /// Returns the group's state after the delivery of its next entry, `id`.
     pub fn advanced(self, group: Group, id: Id) -> Group {
         let read = match group.read {
             Some(read) if self.first_id() <= group.last && !self.has_gap_from(group.last) => Some(read + 1),
@@ -495,7 +496,7 @@ impl<'s> Writer<'s> {
         self.editor.remove(GROUPS, Key::new(0, name));
     }
 
-    /// The consumer of this name, seen now. A new one exists only after `put_consumer`.
+    /// Returns the named consumer with `seen_at` set to now. A new consumer is stored only by `put_consumer`.
     pub fn see_consumer<'a>(&mut self, key: &[u8], group: Group, name: &'a [u8]) -> Consumer<'a> {
         let seen_at = self.now();
         if let Some(consumer) = self.read().consumer(group, name) {
@@ -530,7 +531,7 @@ impl<'s> Writer<'s> {
         count
     }
 
-    /// Makes an entry pending for `consumer`, whoever had it before.
+    /// Makes an entry pending for `consumer`, and takes it from its previous owner, if any.
     pub fn put_pending(
         &mut self,
         group: Group,

@@ -46,12 +46,12 @@ pub(crate) fn run(state: &mut State, op: Op, args: Args<'_>, reply: &mut Reply<'
     }
 }
 
-/// An argument as an error quotes it.
+/// Shortens an argument for an error message.
 fn quoted(arg: &[u8]) -> std::borrow::Cow<'_, str> {
     String::from_utf8_lossy(&arg[..arg.len().min(128)])
 }
 
-/// `context` ends the text.
+/// `context` is appended to the error message.
 fn no_key_or_group(key: &[u8], group: &[u8], context: &str) -> CommandError {
     let (key, group) = (quoted(quorate_resp::database::name(key)), quoted(group));
     CommandError::text(format!("NOGROUP No such key '{key}' or consumer group '{group}'{context}"))
@@ -62,7 +62,7 @@ fn no_group(key: &[u8], group: &[u8]) -> CommandError {
     CommandError::text(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))
 }
 
-/// A subcommand's name, the arguments that follow it, their least and greatest number, and what it does.
+/// A subcommand's name, the syntax of its arguments, their minimum and maximum number, and its help text.
 type Subcommand = (&'static str, &'static str, (usize, usize), &'static str);
 
 /// Finds the subcommand that `args` begin with, and checks its number of arguments. It answers `HELP` itself, and then returns `None`.

@@ -14,10 +14,12 @@ use quorate_resp::batch::Args;
 
 /// `XAUTOCLAIM` examines this many pending entries for each that it may claim.
 const EXAMINED_PER_CLAIM: usize = 10;
-/// A greater `COUNT` of `XAUTOCLAIM` counts as this one, and the cursor leads to the rest. Changing it needs a new feature level.
+/// The cap on the `COUNT` of `XAUTOCLAIM`. The client reaches the remaining entries through the cursor.
+/// Changing it needs a new feature level.
 const CLAIMED_MAX: usize = 16 << 10;
 
-/// A reply counts 24 bytes for each of a pending entry's five elements, so this many are too long for it.
+/// A reply counts 24 bytes for each of a pending entry's five elements, so this many entries always exceed
+/// the reply limit.
 const LISTED_MAX: usize = REPLY_BYTES_MAX / 96;
 
 const ALL: (Id, Id) = (Id::MIN, Id::MAX);
@@ -128,7 +130,7 @@ fn summarize(state: &mut State, key: &[u8], name: &[u8], reply: &mut Reply<'_>) 
     Ok(())
 }
 
-/// An integer argument, which an error calls `what`.
+/// Parses an integer argument. `what` names it in the error message.
 fn argument(text: &[u8], what: &str, command: &str) -> Result<i64, CommandError> {
     parse_i64(text).ok_or_else(|| CommandError::text(format!("ERR Invalid {what} argument for {command}")))
 }

@@ -1,4 +1,4 @@
-//! The leaves that commands on a stream will read.
+//! Lists the tree leaves to read from disk before a command on a stream runs.
 
 use super::id::Id;
 use super::layout::{CONSUMERS, ENTRIES, GROUPS, NAMES, OWNED, PENDING};
@@ -16,7 +16,8 @@ fn ranks_near(entries: Tree<'_>, id: Id) -> Range<usize> {
     entries.ranks_near(Key::new(id.ms(), &id.sequence().to_be_bytes()))
 }
 
-/// `index` says which of the command's keys the stream is.
+/// Adds the leaves that the command needs to `plan`. `index` is the stream's position among the command's
+/// keys.
 pub(crate) fn add<'t>(plan: &mut Plan<'t>, command: &Command<'_>, index: usize, stream: Reader<'t>) {
     let (op, entries) = (command.op, stream.tree(ENTRIES));
     let (count, mut args) = (count_option(command.args()).unwrap_or(usize::MAX), command.args().skip(1));

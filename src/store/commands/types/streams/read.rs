@@ -17,9 +17,9 @@ use quorate_resp::batch::Args;
 /// `XREADGROUP` delivers no further entry once it has delivered this many bytes. That bounds its work, and keeps its reply within the
 /// limit. Changing these numbers needs a new feature level.
 const DELIVERED_BYTES_MAX: usize = 8 << 20;
-/// What an entry counts beside its fields and values.
+/// The bytes that an entry counts towards that limit in addition to its fields and values.
 const DELIVERY_BYTES: usize = 512;
-/// An entry that takes more work to read is weighed only once.
+/// If reading an entry takes more work than this, its size is cached in `Delivery::weights`.
 const REWEIGHED_WORK_MAX: u64 = 8 << 10;
 
 struct Request<'a> {
@@ -195,12 +195,12 @@ struct Delivery<'r, 'a> {
     bytes: usize,
     /// The work that is not yet reported.
     work: u64,
-    /// The weights of the entries with many fields, which a repeated key would have to add up again.
+    /// The cached sizes of entries with many fields, so that a repeated key does not sum them again.
     weights: SortedMap<(Id, &'a [u8]), usize>,
 }
 
 impl Delivery<'_, '_> {
-    /// Counts an entry, unless the limit is reached.
+    /// Counts an entry towards `DELIVERED_BYTES_MAX`. Returns false if that limit was already reached.
     fn admit<'s>(&mut self, stream: Stream<'s>, entry: Option<Entry<'s>>) -> bool {
         if DELIVERED_BYTES_MAX <= self.bytes {
             return false;
@@ -267,7 +267,7 @@ impl Delivery<'_, '_> {
     }
 }
 
-/// The id that `$` stands for. Any other key counts as an empty stream.
+/// The id that `$` stands for. A key that is missing or has another type counts as an empty stream.
 pub(crate) fn last_id(state: &State, key: &[u8]) -> String {
     Stream::read(state, key).ok().flatten().map_or(Id::MIN, |stream| stream.meta.last).to_string()
 }

@@ -27,7 +27,8 @@ pub(super) struct Version<'a> {
     /// The log time of its publication, in milliseconds.
     pub time: u64,
     pub parents: Vec<u32>,
-    /// How many versions of each writer it descends from, itself included. Writers that came later are left out.
+    /// How many versions of each writer this version descends from, itself included. Writers that joined
+    /// later are omitted.
     pub vector: Vec<u32>,
     pub data: &'a [u8],
 }
@@ -87,7 +88,7 @@ impl<'a> History<'a> {
             .and_then(|field| Version::decode(field.value()))
             .ok_or_else(damaged)
     }
-    /// The positions of the versions that were published after one, or of all.
+    /// The positions of the versions published after `position`, or of all versions if it is `None`.
     pub fn versions_after(&self, position: Option<u32>) -> impl Iterator<Item = u32> {
         let (first, items) = (position.map_or(0, |position| position + 1), self.items());
         (first..items.len() as u32).filter(|position| items[*position as usize].name().starts_with(VERSION))
@@ -104,7 +105,8 @@ impl<'a> History<'a> {
     }
 }
 
-/// Stores a version whose name is new. Its writer's index is a known one or the next.
+/// Stores a version whose name is new. `version.writer` must be an existing writer's index or the next free
+/// index.
 pub(super) fn append(
     state: &mut State,
     key: &[u8],
@@ -141,7 +143,7 @@ fn decode(bytes: &[u8]) -> Vec<u32> {
     bytes.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect()
 }
 
-/// Only an edited snapshot or backup leads here.
+/// This error occurs only if a snapshot or backup was edited.
 fn damaged() -> CommandError {
     CommandError::Model("ERR this version history is damaged; delete the key or restore a backup".into())
 }

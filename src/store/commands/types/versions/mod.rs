@@ -102,7 +102,7 @@ fn publish(state: &mut State, key: &[u8], request: Request<'_>, reply: &mut Repl
     write_vector(&History::at(state, key)?, &version.vector, reply)
 }
 
-/// The index of a new version's writer, and its vector.
+/// Returns the writer index and the version vector of a new version.
 fn successor(
     history: &History<'_>,
     request: &Request<'_>,

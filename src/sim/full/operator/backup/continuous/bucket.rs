@@ -1,4 +1,4 @@
-//! [`Bucket`]: a destination that fails, lags and loses objects.
+//! [`Bucket`]: a simulated backup destination that fails, lags and loses objects.
 
 use quorate_control::backup::continuous::{Destination, SimulatedStore, simulate};
 use quorate_core::base::{Prng, SortedMap, lock};
@@ -9,7 +9,7 @@ use std::time::Duration;
 pub(super) const ADDRESS: &str = "s3://simulated";
 
 pub(super) struct State {
-    /// Each with the time at which it was written.
+    /// The objects, each with the time at which it was written.
     pub objects: SortedMap<String, (Vec<u8>, u64)>,
     pub now_ms: u64,
     /// Half of the changes that fail take effect anyway.
@@ -43,7 +43,7 @@ impl Bucket {
         lock(&self.0)
     }
 
-    /// For a restore, whose requests all succeed.
+    /// A destination without faults, for restores.
     pub fn reader(&self) -> Destination {
         self.mount(false);
         let destination = Destination::parse(ADDRESS, None).expect("any address is valid");

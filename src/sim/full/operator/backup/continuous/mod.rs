@@ -1,4 +1,5 @@
-//! Runs the production code of the continuous backup against a [`Bucket`], and restores the times that the nodes' statuses claim.
+//! Runs the production code of the continuous backup against a [`Bucket`], and restores to each claim: a time
+//! that a node's status reports as restorable.
 
 mod bucket;
 mod scenarios;
@@ -23,19 +24,19 @@ use std::io::Cursor;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Whenever a status claims a time, a restore to it has every write that a consensus class had acknowledged before. So has a restore to
-/// any earlier time outside the gaps. An eventual class has the writes up to its own time.
+/// A restore to a claimed time has every write that a consensus class had acknowledged before it. The same
+/// holds for any earlier time outside the gaps. An eventual class has the writes up to its own claimed time.
 const RESTORABLE: &str = "claimed times are restorable";
 /// Once the cluster and the destination work, the backup reaches the present.
 const CATCHES_UP: &str = "the backup catches up";
 
 const STEP_MS: u64 = 100;
 const CATCH_UP_MS: u64 = 40_000;
-/// While the cluster is whole, an eventual write reaches all replicas within this time.
+/// While all nodes are up and connected, an eventual write reaches all replicas within this time.
 const SPREAD_MS: u64 = 2000;
 const WAIT: Duration = Duration::from_secs(10);
 
-/// A world with a continuous backup. All times are milliseconds of the world, unless they are called claims.
+/// A world with a continuous backup. All times except claims are simulated milliseconds.
 struct Run {
     world: World,
     bucket: Bucket,
@@ -49,7 +50,7 @@ struct Run {
     /// The pause between two restores, and when the next is due.
     check_every_ms: u64,
     check_at: u64,
-    /// Since when no node was cut off or down. `None` under random faults.
+    /// Since when all nodes have been up and connected. `None` under random faults.
     whole_since: Option<u64>,
     /// The claims of the eventual classes, each with when it was made.
     class_claims: Vec<(u64, u64)>,
@@ -74,7 +75,7 @@ async fn start(config: &Resolved, addresses: &[String], plan: &str) -> Result<()
 }
 
 impl Run {
-    /// Returns once the first time can be restored. The operator does nothing yet.
+    /// Returns once some time is restorable. The operator does nothing yet.
     fn begin(seed: u64, mut swarm: Swarm, retention_ms: u64, has_faults: bool) -> Run {
         swarm.groups.iter_mut().for_each(|mix| (mix.shards, mix.operators) = (1, 0));
         (swarm.clients, swarm.force, swarm.has_large_values, swarm.has_continuous_backup) =
@@ -127,7 +128,7 @@ impl Run {
         claim.saturating_sub(self.world.nodes.iter().map(|node| node.wall).max().unwrap_or(0))
     }
 
-    /// Those of the nodes that are up.
+    /// The statuses of the running nodes.
     fn statuses(&mut self) -> Vec<Status> {
         let now = self.world.now;
         let of = |node: &mut crate::full::node::Node| {
@@ -142,7 +143,7 @@ impl Run {
         self.world.nodes.iter_mut().filter_map(of).collect()
     }
 
-    /// That of the node which claims the most.
+    /// The status with the latest claim.
     fn status(&mut self) -> Status {
         self.statuses().into_iter().max_by_key(|it| it.restorable_ms).unwrap_or_default()
     }
@@ -235,7 +236,7 @@ impl Run {
         self.restores += 1;
     }
 
-    /// Stops nodes as a signal does, and waits until all are up again.
+    /// Shuts nodes down gracefully, as on a signal, and waits until all are up again.
     #[cfg(test)]
     fn restart_in_order(&mut self, nodes: &[usize]) {
         self.whole_since = self.whole_since.map(|_| u64::MAX / 2);

@@ -1,4 +1,4 @@
-//! What happens to a cluster with a continuous backup: its own operations, random faults, and the loss of objects.
+//! Scenarios for a cluster with a continuous backup: operator commands, random faults, and lost objects.
 
 use super::Run;
 use crate::full::{GroupMix, Swarm, World};
@@ -40,13 +40,14 @@ mod tests {
     use crate::violation::violates;
     use quorate_core::crypto::threshold::with_stand_in;
 
-    /// The nodes compare their records with the bucket eight times within it.
+    /// The nodes compare their records with the bucket eight times within this period.
     const SHORT_RETENTION_MS: u64 = 24_000;
-    /// By then the nodes have found a loss.
+    /// The nodes detect a loss within this time.
     const DETECTION_MS: u64 = 5000;
 
     impl Run {
-        /// Deletes the objects that `choose` keeps among those with this prefix, which are in the order in which they were written.
+        /// Deletes the objects that `choose` selects from those with this prefix, which it receives in write
+        /// order.
         fn lose(&mut self, prefix: &str, choose: fn(&[String]) -> &[String]) {
             let mut bucket = self.bucket.state();
             let mut found =
@@ -69,7 +70,7 @@ mod tests {
         std::env::var("QUORATE_BACKUP_SEEDS").ok().and_then(range).map_or(usual.into(), Vec::from_iter)
     }
 
-    /// The first swarm from `seed` on that is wanted.
+    /// Starts a run with the first swarm from `seed` on that satisfies `is_wanted`.
     fn begin(seed: u64, faults: Faults, is_wanted: fn(&Swarm) -> bool) -> Run {
         println!("seed {seed}");
         let options = Options { faults, ..Options::of(0).with_operations() };
@@ -123,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_hold_under_crashes_and_partitions_with_a_destination_that_fails_and_lags() {
+    fn claims_hold_under_crashes_and_network_splits_with_a_destination_that_fails_and_lags() {
         let faults =
             Faults::NONE.with(Fault::Crash).with(Fault::Blackout).with(Fault::Split).with(Fault::Pause);
         for seed in seeds(&[0]) {
