@@ -576,7 +576,7 @@ impl Observer for Progress {
     }
 }
 
-/// One process of the bare machine; `bench --limit` starts them.
+/// One process of the hardware baseline; `bench --limit` starts them.
 #[derive(Args, Clone, Debug)]
 pub struct LimitNodeArgs {
     /// Address to listen on

@@ -291,8 +291,8 @@ impl Catalog {
         });
         if state == Some(ClassState::Dropping) {
             next.placements.retain(|first, _| !ids.contains(&first.0));
-            next.sections_mut().resize.take_if(|resize| resize.from == ids);
-            next.sections_mut().quotas.remove(&class.first_group);
+            next.sections.resize.take_if(|resize| resize.from == ids);
+            next.sections.quotas.remove(&class.first_group);
             next.forget_named_nodes(&class.name);
         }
         next
@@ -632,7 +632,7 @@ impl Change {
                 return Err(ChangeError::NodesChanged);
             }
             // A recorded removal was planned without this class, and might be unable to leave it.
-            let operations = &current.sections().operations;
+            let operations = &current.sections.operations;
             let leaves =
                 |id| current.has_departed(id) || operations.iter().any(|it| it.change.leaver() == Some(id));
             if let Some(id) = ids.iter().copied().find(|id| is_member(id) && leaves(*id)) {

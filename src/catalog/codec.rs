@@ -70,7 +70,7 @@ impl Catalog {
             catalog.take_regions(bytes)?;
         }
         if magic == MAGIC_WITH_SECTIONS {
-            *catalog.sections_mut() = Sections::take(bytes)?;
+            catalog.sections = Sections::take(bytes)?;
         }
         if let Some(classical) = take_optional(bytes)?.map(Signature) {
             let cosignature = Cosignature::from_bytes(std::mem::take(bytes))?;
@@ -103,7 +103,7 @@ impl Catalog {
     fn content(&self) -> Vec<u8> {
         let has_moves = self.nodes_changed != 0 || !self.departed.is_empty() || !self.placements.is_empty();
         let magic = match () {
-            _ if *self.sections() != Sections::default() => MAGIC_WITH_SECTIONS,
+            _ if self.sections != Sections::default() => MAGIC_WITH_SECTIONS,
             _ if self.has_regions() => MAGIC_WITH_REGIONS,
             _ if has_moves => MAGIC_WITH_MOVES,
             _ => MAGIC,
@@ -121,7 +121,7 @@ impl Catalog {
             self.put_regions(&mut out);
         }
         if magic == MAGIC_WITH_SECTIONS {
-            self.sections().put(&mut out);
+            self.sections.put(&mut out);
         }
         out
     }

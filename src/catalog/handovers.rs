@@ -39,21 +39,21 @@ impl Handover {
 impl Catalog {
     /// All handovers of a key, joined.
     pub fn handover_of(&self, key: &[u8]) -> Option<Handover> {
-        let all = self.sections().handovers.iter().filter(|(prefix, _)| key.starts_with(prefix));
+        let all = self.sections.handovers.iter().filter(|(prefix, _)| key.starts_with(prefix));
         all.map(|(_, handover)| *handover).reduce(Handover::join)
     }
 
     /// Whether a class with this prefix has served, and is being dropped.
     pub fn has_open_handover(&self, prefix: &str) -> bool {
-        self.sections().handovers.get(prefix.as_bytes()).is_some_and(|handover| handover.is_open)
+        self.sections.handovers.get(prefix.as_bytes()).is_some_and(|handover| handover.is_open)
     }
 
     /// Records a handover. The horizon of a prefix never decreases.
     pub(super) fn hand_over(&mut self, prefix: &str, Handover { horizon, is_open }: Handover) {
-        let handover = self.sections_mut().handovers.entry(prefix.into()).or_default();
+        let handover = self.sections.handovers.entry(prefix.into()).or_default();
         *handover = Handover { horizon: horizon.max(handover.horizon), is_open };
-        while (HANDOVERS_MAX < self.sections().handovers.len() || CATALOG_BYTES_MAX < self.signed_len())
-            && join_nearest(&mut self.sections_mut().handovers).is_some()
+        while (HANDOVERS_MAX < self.sections.handovers.len() || CATALOG_BYTES_MAX < self.signed_len())
+            && join_nearest(&mut self.sections.handovers).is_some()
         {}
     }
 }
@@ -106,7 +106,7 @@ mod tests {
         tenants()
             .for_each(|(prefix, horizon)| catalog.hand_over(&prefix, Handover { horizon, is_open: false }));
         let catalog = Catalog::decode(&catalog.encode()).unwrap();
-        assert!(catalog.sections().handovers.len() <= HANDOVERS_MAX && catalog.has_open_handover("open:"));
+        assert!(catalog.sections.handovers.len() <= HANDOVERS_MAX && catalog.has_open_handover("open:"));
         assert!(
             tenants().all(|(key, horizon)| horizon <= catalog.handover_of(key.as_bytes()).unwrap().horizon)
         );

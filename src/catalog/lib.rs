@@ -323,22 +323,22 @@ impl Catalog {
         let moves_by_era = self.moving().any(|(class, _)| class.is_switching());
         let has_client =
             |class| self.placement(class).goal().keys.iter().any(|(id, _)| clients::is_native(*id));
-        if !self.sections().handovers.is_empty()
-            || self.sections().named_nodes.is_some()
+        if !self.sections.handovers.is_empty()
+            || self.sections.named_nodes.is_some()
             || self.restore().is_some()
             || self
-                .sections()
+                .sections
                 .backup
                 .as_ref()
                 .is_some_and(|plan| sections::backup_bytes_max(level::CAPACITY) < plan.len())
         {
             level::ATOMICITY
-        } else if self.sections().backup.is_some() {
+        } else if self.sections.backup.is_some() {
             level::CAPACITY
         } else if moves_by_era
             || self.classes.iter().any(has_client)
             || self.owners().count() < self.classes.len()
-            || *self.sections() != Default::default()
+            || self.sections != Default::default()
         {
             level::METERING
         } else {
@@ -368,11 +368,11 @@ impl Catalog {
         let unused =
             earlier.classes.last().filter(is_tentative).map_or(earlier.next_group, |last| last.first_group);
         unused <= self.next_group
-            && self.sections().rotations.complete.starts_with(&earlier.sections().rotations.complete)
+            && self.sections.rotations.complete.starts_with(&earlier.sections.rotations.complete)
             && self
-                .sections()
+                .sections
                 .shards
-                .strip_prefix(&earlier.sections().shards[..])
+                .strip_prefix(&earlier.sections.shards[..])
                 .is_some_and(|new| new.iter().all(|(first, _)| unused <= *first))
             && earlier
                 .policy()

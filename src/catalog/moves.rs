@@ -352,7 +352,7 @@ impl Move {
         let Some((lost, (spare, _))) = self.from.zip(self.to).filter(|_| self.class.is_none()) else {
             return false;
         };
-        let mut by_healing = catalog.sections().operations.iter().filter(|it| it.by_healing);
+        let mut by_healing = catalog.sections.operations.iter().filter(|it| it.by_healing);
         by_healing.any(|it| (it.change.leaver(), it.change.recipient()) == (Some(lost), Some(spare)))
             && catalog.withholds(class, lost, spare)
     }

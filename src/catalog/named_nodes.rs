@@ -28,7 +28,7 @@ impl Catalog {
     }
 
     pub(super) fn listed_nodes(&self, class: &str) -> Option<NodeSet> {
-        self.sections().named_nodes.as_ref()?.get(class).copied()
+        self.sections.named_nodes.as_ref()?.get(class).copied()
     }
 
     /// Whether the class predates the recording of named nodes, so that it may have some without a record.
@@ -64,17 +64,17 @@ impl Catalog {
     }
 
     pub(super) fn name_nodes(&mut self, class: &str, nodes: NodeSet) {
-        self.sections_mut().named_nodes.get_or_insert_default().insert(class.into(), nodes);
+        self.sections.named_nodes.get_or_insert_default().insert(class.into(), nodes);
     }
 
     /// Removes a node from the list of one class, or of all classes.
     pub(super) fn unname_node(&mut self, class: Option<&str>, node: NodeId) {
-        let all = self.sections_mut().named_nodes.iter_mut().flatten();
+        let all = self.sections.named_nodes.iter_mut().flatten();
         all.filter(|(name, _)| class.is_none_or(|it| it == *name)).for_each(|(_, nodes)| nodes.remove(node));
     }
 
     pub(super) fn forget_named_nodes(&mut self, class: &str) {
-        let section = &mut self.sections_mut().named_nodes;
+        let section = &mut self.sections.named_nodes;
         section.take_if(|all| all.remove(class).is_some() && all.is_empty());
     }
 }

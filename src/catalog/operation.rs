@@ -115,7 +115,7 @@ impl fmt::Display for NodeChange {
 impl Catalog {
     /// Describes each operation, move, switch and resize that has begun and not ended.
     pub fn unfinished(&self) -> Vec<String> {
-        let operations = self.sections().operations.iter().map(|operation| operation.change.to_string());
+        let operations = self.sections.operations.iter().map(|operation| operation.change.to_string());
         let moves = self.moving().map(|(class, placement)| {
             let ids = |members: NodeSet| {
                 let hosts = placement.hosts.iter().filter(|host| members.contains(host.node.position()));
@@ -134,14 +134,14 @@ impl Catalog {
                 })
             });
         let rotation =
-            self.sections().rotations.pending.iter().map(|_| "rotating the operator key".to_string());
+            self.sections.rotations.pending.iter().map(|_| "rotating the operator key".to_string());
         operations.chain(rotation).chain(moves).chain(switches).chain(self.describe_resize()).collect()
     }
 
     /// The next version, unsigned, with these operations.
     pub fn with_operations(&self, operations: Vec<Operation>) -> Catalog {
         let mut next = self.successor();
-        next.sections_mut().operations = operations;
+        next.sections.operations = operations;
         next
     }
 }

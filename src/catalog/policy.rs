@@ -103,7 +103,7 @@ impl Writers {
 impl Catalog {
     /// `Some` in a zero-trust cluster.
     pub fn policy(&self) -> Option<&Policy> {
-        self.sections().policy.as_deref()
+        self.sections.policy.as_deref()
     }
 
     /// Whether only native clients may write to this group.
@@ -115,7 +115,7 @@ impl Catalog {
     /// The next version, unsigned, with this policy.
     pub fn with_policy(&self, policy: Policy) -> Catalog {
         let mut next = self.successor();
-        next.sections_mut().policy = Some(Box::new(policy));
+        next.sections.policy = Some(Box::new(policy));
         next
     }
 }

@@ -18,7 +18,7 @@ pub const QUOTA_BYTES_MAX: u64 = 1 << 44;
 impl Catalog {
     /// The current quota of a whole class, as in [`Class::memory_max`].
     pub fn memory_max(&self, class: &Class) -> Option<u64> {
-        self.sections()
+        self.sections
             .quotas
             .get(&self.sets_of(class)[0].first_group)
             .map(|quota| quota.bytes)
@@ -27,7 +27,7 @@ impl Catalog {
 
     /// The eviction policy of a class.
     pub fn eviction(&self, class: &Class) -> Eviction {
-        self.sections()
+        self.sections
             .quotas
             .get(&self.sets_of(class)[0].first_group)
             .map_or(Eviction::Never, |quota| quota.eviction)
@@ -35,7 +35,7 @@ impl Catalog {
 
     /// The quota of each group of a class, if it has changed.
     pub(crate) fn group_quota(&self, class: &Class) -> Option<Quota> {
-        let whole = self.sections().quotas.get(&self.sets_of(class)[0].first_group)?;
+        let whole = self.sections.quotas.get(&self.sets_of(class)[0].first_group)?;
         Some(Quota { bytes: self.whole(class).share_of(whole.bytes), ..*whole })
     }
 
@@ -67,7 +67,7 @@ impl Catalog {
     pub fn with_quota(&self, class: &Class, bytes: u64, eviction: Eviction) -> Option<Catalog> {
         let mut next = self.successor();
         let quota = Quota { version: next.version, bytes, eviction };
-        next.sections_mut().quotas.insert(self.sets_of(class)[0].first_group, quota);
+        next.sections.quotas.insert(self.sets_of(class)[0].first_group, quota);
         (self.memory_max(class) != Some(bytes) || self.eviction(class) != eviction).then_some(next)
     }
 }

@@ -94,7 +94,7 @@ impl Resize {
 impl Catalog {
     /// The resize in progress.
     pub fn resize(&self) -> Option<&Resize> {
-        self.sections().resize.as_ref()
+        self.sections.resize.as_ref()
     }
 
     /// The whole active class that has the group with this id.
@@ -219,7 +219,7 @@ impl Catalog {
             ..old.clone()
         };
         next.next_group.0 += partitions;
-        next.sections_mut().resize =
+        next.sections.resize =
             Some(Resize { phase: Phase::Copying, from: self.whole(old).ids(), to: new.ids(), restore });
         // The new class could not be recognised as an old class with named nodes, so record them.
         if let Some(named) = self.named_nodes(old).filter(|_| quorate_core::base::level::ATOMICITY <= level) {
@@ -227,11 +227,11 @@ impl Catalog {
         }
         // A class has no field for its eviction policy, so its quota entry is copied.
         let cache = self
-            .sections()
+            .sections
             .quotas
             .get(&self.whole(old).first_group)
             .filter(|it| it.eviction != Default::default());
-        next.sections_mut().quotas.extend(cache.map(|quota| (new.first_group, *quota)));
+        next.sections.quotas.extend(cache.map(|quota| (new.first_group, *quota)));
         next.classes.push(new);
         next.place_last(replicas, &Vec::from_iter(nodes.nodes().iter().map(|node| nodes.id_at(node))));
         Ok(next)
@@ -285,7 +285,7 @@ impl Catalog {
     /// The next version, unsigned, in which the resize has this phase or has ended. The groups that it no longer needs are gone.
     pub fn with_phase(&self, phase: Option<Phase>) -> Catalog {
         let mut next = self.successor();
-        let Some(resize) = next.sections_mut().resize.take() else { return next };
+        let Some(resize) = next.sections.resize.take() else { return next };
         let gone = match phase {
             None if resize.phase == Phase::Switched => resize.from.clone(),
             None | Some(Phase::Cancelled) => resize.to.clone(),
@@ -296,8 +296,8 @@ impl Catalog {
         }
         next.classes.retain(|set| set.first_group == GROUP_ONE || !gone.contains(&set.first_group.0));
         next.placements.retain(|first, _| !gone.contains(&first.0));
-        next.sections_mut().quotas.retain(|first, _| !gone.contains(&first.0));
-        next.sections_mut().resize = phase.map(|phase| Resize { phase, ..resize });
+        next.sections.quotas.retain(|first, _| !gone.contains(&first.0));
+        next.sections.resize = phase.map(|phase| Resize { phase, ..resize });
         next.set_switch_signature(None);
         next
     }

@@ -98,7 +98,7 @@ impl Catalog {
 
     /// Adds the signature for [`Catalog::switch_of_restore`] to a version that is not signed yet.
     pub fn set_switch_signature(&mut self, signature: Option<HybridSignature>) {
-        if let Some(restore) = self.sections_mut().resize.as_mut().and_then(|it| it.restore.as_mut()) {
+        if let Some(restore) = self.sections.resize.as_mut().and_then(|it| it.restore.as_mut()) {
             restore.switch_signature = signature;
         }
     }

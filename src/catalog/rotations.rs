@@ -84,13 +84,13 @@ impl Rotations {
 impl Catalog {
     /// The operator key of this version, for someone who trusts the key `known`.
     pub fn operator_after(&self, known: VerifyingKey) -> VerifyingKey {
-        self.sections().rotations.follow(self.cluster, known)
+        self.sections.rotations.follow(self.cluster, known)
     }
 
     /// The next version, unsigned, in which `rotation` is pending.
     pub fn begin_rotation(&self, rotation: Rotation) -> Catalog {
         let mut next = self.successor();
-        next.sections_mut().rotations.pending = Some(rotation);
+        next.sections.rotations.pending = Some(rotation);
         // This stops a concurrent command from giving a class the old key.
         next.nodes_changed = next.version;
         next
@@ -99,7 +99,7 @@ impl Catalog {
     /// The next version, in which the pending rotation is complete. The new key must sign it.
     pub fn end_rotation(&self) -> Catalog {
         let mut next = self.successor();
-        let Rotations { complete, pending } = &mut next.sections_mut().rotations;
+        let Rotations { complete, pending } = &mut next.sections.rotations;
         complete.extend(pending.take());
         next.nodes_changed = next.version;
         next

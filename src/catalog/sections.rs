@@ -68,18 +68,11 @@ pub struct Sections {
 }
 
 impl Catalog {
-    pub fn sections(&self) -> &Sections {
-        &self.sections
-    }
     /// The next version, unsigned, with this plan of a continuous backup. Its length is limited by [`backup_bytes_max`].
     pub fn with_backup(&self, plan: Option<String>) -> Catalog {
         let mut next = self.successor();
-        next.sections_mut().backup = plan;
+        next.sections.backup = plan;
         next
-    }
-    /// Fill a section only from feature level 4 on, because older releases cannot read it.
-    pub fn sections_mut(&mut self) -> &mut Sections {
-        &mut self.sections
     }
 }
 

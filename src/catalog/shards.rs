@@ -24,7 +24,7 @@ impl ShardMap {
     /// than the node runs.
     pub fn follow(&self, catalog: &Catalog) -> bool {
         let fits = usize::from(catalog.shards(1)) <= self.0.len();
-        for (first, count) in catalog.sections().shards.iter().filter(|_| fits) {
+        for (first, count) in catalog.sections.shards.iter().filter(|_| fits) {
             self.0[usize::from(*count) - 1].set(first.0.into());
         }
         fits
@@ -46,18 +46,18 @@ impl ShardMap {
 impl Catalog {
     /// The number of shards that new groups are spread over, in a cluster that began with `initial`.
     pub fn shards(&self, initial: u8) -> u8 {
-        self.sections().shards.last().map_or(initial, |(_, count)| *count)
+        self.sections.shards.last().map_or(initial, |(_, count)| *count)
     }
 
     /// Whether shards were added after this group was created.
     pub(crate) fn has_newer_shards(&self, group: GroupId) -> bool {
-        self.sections().shards.last().is_some_and(|(first, _)| group < *first)
+        self.sections.shards.last().is_some_and(|(first, _)| group < *first)
     }
 
     /// The next version, unsigned, in which new groups use this many shards. Every node must run them.
     pub fn with_shards(&self, count: u8) -> Catalog {
         let mut next = self.successor();
-        next.sections_mut().shards.push((self.next_group, count));
+        next.sections.shards.push((self.next_group, count));
         next
     }
 }

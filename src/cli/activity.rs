@@ -2,10 +2,7 @@
 
 use super::exit::{Exit, Failure};
 use quorate_replica::status::Client;
-use quorate_replica::status::health::Health;
 use quorate_replica::status::overview::{ClassTotals, Histogram, Overview, StageTotals, Summary};
-use quorate_replica::status::threads::ThreadTime;
-use quorate_replica::status::usage::Usage;
 use quorate_runtime::config::units;
 use quorate_runtime::http::client::ClientError;
 use quorate_runtime::meter::Stage;
@@ -28,10 +25,6 @@ pub(crate) fn parse_window(text: &str) -> Result<Duration, String> {
 #[derive(Clone, Default)]
 pub(crate) struct Sample {
     pub overview: Overview,
-    /// By member id.
-    pub threads: BTreeMap<u32, Vec<ThreadTime>>,
-    pub usage: Usage,
-    pub health: Health,
     /// The JSON of `GET /suspects`, or null.
     pub detection: Value,
 }
@@ -68,19 +61,9 @@ fn ask(address: &str) -> Result<Sample, ClientError> {
     let client = Client::new(address, TIMEOUT, None);
     let foreign =
         |error| ClientError::Foreign { address: address.into(), why: format!("/overview: {error}") };
-    let mut body: Value = serde_json::from_str(&client.get("/overview")?.body).map_err(foreign)?;
-    let threads = body.get_mut("threads").and_then(|threads| serde_json::from_value(threads.take()).ok());
-    let usage = body.get_mut("usage").and_then(|usage| serde_json::from_value(usage.take()).ok());
-    let health = body.get_mut("health").and_then(|health| serde_json::from_value(health.take()).ok());
-    let overview = serde_json::from_value(body).map_err(foreign)?;
+    let overview = serde_json::from_str(&client.get("/overview")?.body).map_err(foreign)?;
     let detection = client.get("/suspects").ok().and_then(|reply| serde_json::from_str(&reply.body).ok());
-    Ok(Sample {
-        overview,
-        usage: usage.unwrap_or_default(),
-        health: health.unwrap_or_default(),
-        threads: threads.unwrap_or_default(),
-        detection: detection.unwrap_or_default(),
-    })
+    Ok(Sample { overview, detection: detection.unwrap_or_default() })
 }
 
 /// For each node that answered, its summary with counters and `uptime` that cover only the window.

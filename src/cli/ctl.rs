@@ -546,7 +546,7 @@ fn status(answers: &[Answered], group: Option<GroupId>, output: Output) -> Resul
     output.print(
         || warnings.iter().fold(text, |text, warning| format!("{text}warning: {warning}\n")),
         || json!({"group": group.unwrap_or(GROUP_ONE).0, "leader": agreed(answers), "nodes": nodes, "partition": view, "warnings": warnings,
-                  "unfinished": unfinished, "classes": redundancy.classes, "usage": sample.usage, "health": health}),
+                  "unfinished": unfinished, "classes": redundancy.classes, "usage": sample.overview.usage, "health": health}),
     );
     match answers.iter().find_map(|(_, facts)| facts.as_ref().ok().filter(|facts| facts.is_leaderless())) {
         Some(facts) => check_quorum(answers, &facts.protocol),
@@ -584,7 +584,8 @@ fn sample_sides(addresses: &[String], facts: &[&Facts]) -> Vec<Sample> {
 
 /// The verdict of all sides together, and a class that takes no writes on any of them.
 fn combined_health<'a>(samples: &'a [Sample], class: Option<&str>) -> (Health, Option<&'a Finding>) {
-    let known = || samples.iter().map(|sample| &sample.health).filter(|it| it.state != State::Unknown);
+    let known =
+        || samples.iter().map(|sample| &sample.overview.health).filter(|it| it.state != State::Unknown);
     let findings = || known().flat_map(|health| &health.findings);
     let is_everywhere = |finding: &&Finding| {
         known().all(|side| side.findings.iter().any(|other| other.is_outage && other.class == finding.class))
@@ -824,7 +825,10 @@ mod tests {
     #[test]
     fn writes_fail_if_they_do_on_any_side_but_an_outage_needs_all_sides() {
         let side = |findings: Value| Sample {
-            health: Health::of(serde_json::from_value(findings).unwrap()),
+            overview: quorate_replica::status::overview::Overview {
+                health: Health::of(serde_json::from_value(findings).unwrap()),
+                ..Default::default()
+            },
             ..Sample::default()
         };
         let cut_off = || side(json!([{"cause": "no_quorum", "class": "a", "is_outage": true, "text": "t"}]));

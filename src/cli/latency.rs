@@ -224,7 +224,7 @@ mod tests {
             (1..).zip(round_trips).map(|(node, ms)| json!({"node": node, "rtt_ms": ms})).collect();
         let report = Report::of(
             &Overview::default(),
-            &Sample { overview, detection: json!({"matrix": [{"peers": peers}]}), ..Sample::default() },
+            &Sample { overview, detection: json!({"matrix": [{"peers": peers}]}) },
         );
         let stage = report.slowest_stage.unwrap();
         (stage.stage, stage.node, report.slowest_peer.unwrap().node)

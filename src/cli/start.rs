@@ -131,7 +131,7 @@ pub fn run(args: &StartArgs, output: Output) -> Result<(), Failure> {
 fn announce(Ready { node, clients, peers, admin }: &Ready, scheme: &str, output: Output) {
     output.print(
         || {
-            format!("quorate node {node} ready: clients {clients}, peers {peers}, service plane {scheme}://{admin}")
+            format!("quorate node {node} ready: clients {clients}, peers {peers}, admin endpoint {scheme}://{admin}")
         },
         || json!({"ready": true, "node": node.0, "clients": clients, "peers": peers, "admin": admin.to_string()}),
     );

@@ -23,7 +23,8 @@ pub(crate) fn disk(node: &NodeUsage) -> String {
 }
 
 /// The tables of `ctl status`, for one class or all. Empty if no node reports its usage.
-pub(crate) fn section(Sample { overview, usage, .. }: &Sample, only: Option<&str>) -> String {
+pub(crate) fn section(Sample { overview, .. }: &Sample, only: Option<&str>) -> String {
+    let usage = &overview.usage;
     if usage.nodes.is_empty() {
         return String::new();
     }
@@ -86,7 +87,7 @@ pub(crate) fn backup_summary(status: &quorate_control::backup::continuous::Statu
 
 /// Says what dropping a class deletes.
 pub(crate) fn describe_deletion(addresses: &[String], name: &str) -> String {
-    let classes = Sampler(addresses.to_vec()).sample().unwrap_or_default().usage.classes;
+    let classes = Sampler(addresses.to_vec()).sample().unwrap_or_default().overview.usage.classes;
     match classes.iter().find(|class| class.name == name) {
         Some(class) => {
             format!(

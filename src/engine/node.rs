@@ -145,9 +145,8 @@ impl EmbeddedNode {
             Some(embedding),
             None,
         )?;
-        for (.., address) in
-            directory.membership().latest().linked().filter(|(.., address)| !address.is_empty())
-        {
+        let current = directory.membership().latest();
+        for (.., address) in current.linked().filter(|(.., address)| !address.is_empty()) {
             Keys(&run.config).check_address(&address)?;
         }
         threads.hand_out(std::mem::take(&mut node.cores)).map_err(explain)?;

@@ -79,7 +79,8 @@ impl Verifier {
         let Verification { me, first, fast_reads, .. } = self.settings;
         // A state without members is in epoch 0, even if `first` comes from a catalog that has begun a switch of protocol.
         let VoterSet { epoch, nodes: voters, faulty } = voters.unwrap_or(VoterSet { epoch: 0, ..first });
-        let quorum = Quorum::new(voters.len(), faulty.into()).expect("a membership bears its liars");
+        let quorum =
+            Quorum::new(voters.len(), faulty.into()).expect("a membership has enough nodes for its f");
         let (digest, enough) = ((epoch, Digest::of(&replies)), replies_needed(quorum, fast_reads));
         let batch = self.open.entry(number).or_default();
         batch.tally.hear(me, digest);
@@ -179,7 +180,10 @@ mod tests {
         let mut verifier = verifier();
         assert!(verifier.attested(1, NodeId(4), wrong()).is_none());
         assert!(reply(&mut verifier, 1).is_none());
-        assert!(verifier.attested(1, NodeId(4), right()).is_none(), "who has lied has spoken");
+        assert!(
+            verifier.attested(1, NodeId(4), right()).is_none(),
+            "a replica with a wrong reply has replied"
+        );
         assert!(is_answered(verifier.attested(1, NodeId(3), right())));
         assert_eq!((verifier.open.len(), verifier.contradicted), (0, 0));
         // The votes may arrive before the local reply.

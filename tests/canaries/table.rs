@@ -134,7 +134,7 @@ pub const FINDERS: &[(Canary, Finder)] = &[
         Canary::SignaturesUnseen,
         directed!(primary::a_primary_that_signs_garbage_loses_its_view_although_it_orders_everything),
     ),
-    (Canary::PatienceNeverGrows, directed!(cases::patience_doubles_while_views_bring_nothing)),
+    (Canary::PatienceNeverGrows, directed!(cases::the_timeout_doubles_while_views_commit_nothing)),
     (Canary::NobodyJoins, directed!(cases::whoever_hears_that_f_plus_one_have_left_leaves_too)),
     (Canary::ReplayedRequest, directed!(cases::an_executed_request_is_not_ordered_again)),
     (Canary::UncertifiedState, directed!(modules::a_state_that_nobody_certified_is_not_taken_in)),
@@ -147,7 +147,7 @@ pub const FINDERS: &[(Canary, Finder)] = &[
     (Canary::StartIsStable, directed!(starts::what_a_view_begins_above_is_not_stable_for_that)),
     (Canary::EpochLeavesTheLog, directed!(members::a_crash_at_a_later_boundary_forgets_no_epoch)),
     (Canary::LostSnapshotStaysLost, directed!(members::a_crash_ends_the_snapshot_that_newcomers_begin_with)),
-    (Canary::AmendmentOfAnyCluster, directed!(members::a_forged_or_repeated_amendment_changes_nothing)),
+    (Canary::AmendmentOfAnyCluster, directed!(members::a_forged_or_repeated_reconfiguration_changes_nothing)),
     (Canary::ForgetWhatWasSaid, Byzantine { typical: 2, property: "pbft-one-value-a-slot" }),
     (
         Canary::RollbackUnnoticed,

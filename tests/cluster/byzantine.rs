@@ -54,7 +54,7 @@ fn accuses(cluster: &Cluster, node: usize, of: usize, kind: &str) -> bool {
 
 /// The nodes against which `node` holds proof.
 fn proven_faulty(cluster: &Cluster, node: usize) -> BTreeSet<usize> {
-    let (_, text) = cluster.http_get(node, "/metrics").expect("the service plane answers");
+    let (_, text) = cluster.http_get(node, "/metrics").expect("the admin endpoint answers");
     let lines =
         text.lines().filter(|line| line.starts_with("quorate_evidence_total") && !line.ends_with(" 0"));
     let peers = lines.map(|line| line.split("peer=\"").nth(1).and_then(|rest| rest.split('"').next()));
@@ -202,7 +202,7 @@ fn full_tier_a_primary_whose_messages_are_a_little_wrong() {
 
 /// By default a group of four broadcasts its votes, so this test turns on vote collection.
 #[test]
-fn a_backup_of_four_that_spoils_collected_votes() {
+fn a_backup_of_four_that_corrupts_collected_votes() {
     let cluster = Cluster::init_pbft("spoiling", 4, 0);
     cluster.set_all("group", "collect_from", 4);
     let attacked = AttackedCluster::begin(start_all(cluster, &[4], &[Attack::Spoiling], 1), &[4]);

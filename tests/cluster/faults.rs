@@ -152,9 +152,9 @@ fn a_minority_answers_clusterdown_and_is_not_ready() {
     // The first write may be in this node's log, so its outcome is unknown. Soon there is no leader, and
     // nothing more is appended.
     client.ask_until("SET k v", |reply| reply.is_error("CLUSTERDOWN"));
-    let ready = cluster.http_get(1, "/readyz?verbose").expect("the service plane answers");
+    let ready = cluster.http_get(1, "/readyz?verbose").expect("the admin endpoint answers");
     assert_eq!(ready.0, 503, "{}", ready.1);
-    let live = cluster.http_get(1, "/livez").expect("the service plane answers");
+    let live = cluster.http_get(1, "/livez").expect("the admin endpoint answers");
     assert_eq!(live.0, 200, "{}", live.1);
 }
 

@@ -39,7 +39,7 @@ fn roles_on_several_threads_stay_linearizable_under_load() {
         load.await_more(ENOUGH);
         cluster.await_all();
         for node in 1..=nodes {
-            let live = cluster.http_get(node, "/livez").expect("the service plane answers");
+            let live = cluster.http_get(node, "/livez").expect("the admin endpoint answers");
             assert_eq!(live.0, 200, "all {threads} threads of node {node} turn: {}", live.1);
         }
         let has_verified = |node| 0.0 < cluster.metric(node, "signatures_checked_ahead_total");

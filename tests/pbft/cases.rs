@@ -84,7 +84,7 @@ pub fn new_requests_do_not_excuse_that_an_old_one_waits() {
 
 /// "Doubles its time-out": the timeout doubles after each view that made no progress (TOCS 2002, 4.5.2; B14).
 #[test]
-pub fn patience_doubles_while_views_bring_nothing() {
+pub fn the_timeout_doubles_while_views_commit_nothing() {
     let mut table = table();
     let batch = table.replicas[1].batch(1, b"x");
     table.ask(&batch, 1..NODES);

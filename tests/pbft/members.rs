@@ -352,7 +352,7 @@ fn a_primary_that_keeps_the_group_in_its_epoch_is_left() {
 }
 
 #[test]
-pub fn a_forged_or_repeated_amendment_changes_nothing() {
+pub fn a_forged_or_repeated_reconfiguration_changes_nothing() {
     let mut table = Table::of(4, &options());
     order(&mut table, 1, 1, &[0, 1, 2, 3]);
     // A member signs a request that only the operator may sign.

@@ -163,7 +163,7 @@ impl Options {
         (self.mix == Some(Mix::Context)).then(twin)
     }
 
-    /// The options for the bare machine, which keeps the arrivals but has no groups, workload or faults.
+    /// The options for the hardware baseline, which keeps the arrivals but has no groups, workload or faults.
     pub(super) fn for_baseline(&self, plan: Plan, target: Target) -> Options {
         Options {
             plan,

@@ -318,7 +318,7 @@ fn publish(
     let driver = connect(survey, target, access, token.clone(), output)?;
     let mut catalog = driver.believe(survey.catalog.clone())?;
     for _ in 0..ATTEMPTS_MAX {
-        if catalog.sections().backup == plan {
+        if catalog.sections.backup == plan {
             driver.hand_out(&catalog, "?durable", driver.needed);
             target.renew_spares(access, token, output);
             return Ok(());

@@ -145,7 +145,7 @@ fn to_json(earlier: &Sample, later: &Sample) -> Value {
         "threads": threads.0, "busiest_thread": threads.busiest(),
         "writes_per_second": activity.rate(|node| node.writes), "reads_per_second": activity.rate(|node| node.reads),
         "nodes": later.overview.members.iter().map(node).collect::<Vec<_>>(), "groups": later.overview.groups,
-        "stages": Stage::ALL.map(stage), "usage": later.usage, "warnings": warnings(later), "health": later.health,
+        "stages": Stage::ALL.map(stage), "usage": later.overview.usage, "warnings": warnings(later), "health": later.overview.health,
     })
 }
 
@@ -188,7 +188,7 @@ fn lag(sample: &Sample, node: u32, only: Option<u32>) -> Option<u64> {
 }
 
 fn warnings(sample: &Sample) -> Vec<String> {
-    sample.health.findings.iter().map(|finding| finding.text.clone()).collect()
+    sample.overview.health.findings.iter().map(|finding| finding.text.clone()).collect()
 }
 
 fn or_dash(number: Option<u64>) -> String {
@@ -208,7 +208,7 @@ fn node_row(sample: &Sample, member: &MemberView, node: Option<&Summary>) -> Vec
             format!("{} MiB", node.resident_bytes >> 20),
         ]
     }));
-    let usage = sample.usage.nodes.get(&member.id).filter(|_| node.is_some());
+    let usage = sample.overview.usage.nodes.get(&member.id).filter(|_| node.is_some());
     cells.extend(usage.into_iter().flat_map(|it| [usage::disk(it), it.version.clone(), it.host.clone()]));
     cells
 }
@@ -220,7 +220,7 @@ fn unserved(
     name: &str,
     counts: fn(&NodeUsage) -> &BTreeMap<String, u64>,
 ) -> f64 {
-    let total = |sample: &Sample, id| counts(sample.usage.nodes.get(id)?).get(name).copied();
+    let total = |sample: &Sample, id| counts(sample.overview.usage.nodes.get(id)?).get(name).copied();
     let added = |id| total(later, id).unwrap_or(0).saturating_sub(total(earlier, id).unwrap_or(0));
     activity.0.iter().fold(0.0, |sum, (id, node)| sum + rate(node, added(id)))
 }
@@ -236,10 +236,10 @@ fn class_row(samples: [&Sample; 2], activity: &Activity, name: &str) -> Vec<Stri
     let is_down = |finding: &Finding| finding.is_outage && finding.class.as_deref() == Some(name);
     let available = match 0.0 < all {
         true => format!("{:.2} %", (10_000.0 * commands / all).floor() / 100.0),
-        false if samples[1].health.findings.iter().any(is_down) => "0.00 %".into(),
+        false if samples[1].overview.health.findings.iter().any(is_down) => "0.00 %".into(),
         false => "-".into(),
     };
-    let usage = samples[1].usage.classes.iter().find(|class| class.name == name);
+    let usage = samples[1].overview.usage.classes.iter().find(|class| class.name == name);
     vec![
         name.into(),
         format!("{commands:.0}"),
@@ -293,7 +293,7 @@ impl View {
             format!("{writes:.0} writes/s, {reads:.0} reads/s, {count} group{plural}, seen from node {node}");
         let threads = Threads::between(earlier, later, writes + reads);
         View {
-            health: later.health.clone(),
+            health: later.overview.health.clone(),
             title,
             busiest: threads.headline(),
             threads: threads.table(),
@@ -421,14 +421,15 @@ mod tests {
             "2": [thread(0, "idle", 0.0), thread(1, "lo\ng", 0.75)],
         });
         let threads = serde_json::from_value(threads).unwrap();
+        let findings = serde_json::from_value(json!([{"text": "node 3: nobody reaches it"}])).unwrap();
+        let overview = serde_json::from_value(overview).unwrap();
         Sample {
-            overview: serde_json::from_value(overview).unwrap(),
-            threads,
+            overview: quorate_replica::status::overview::Overview {
+                threads,
+                health: Health::of(findings),
+                ..overview
+            },
             detection,
-            health: Health::of(
-                serde_json::from_value(json!([{"text": "node 3: nobody reaches it"}])).unwrap(),
-            ),
-            ..Sample::default()
         }
     }
 

@@ -31,8 +31,9 @@ impl Threads {
     /// A node that is missing in `earlier`, or has restarted since, counts from its start, as its commands do.
     pub fn between(earlier: &Sample, later: &Sample, commands_per_second: f64) -> Threads {
         let (zero, mut threads) = (ThreadTime::default(), Vec::new());
-        for (node, times) in &later.threads {
+        for (node, times) in &later.overview.threads {
             let known = earlier
+                .overview
                 .threads
                 .get(node)
                 .filter(|_| incarnation(earlier, *node) == incarnation(later, *node));

@@ -383,7 +383,7 @@ impl Pbft {
         self.epochs.membership = Some(membership.clone());
         if !canary::on(Canary::EpochKeepsQuorum) {
             let quorum = Quorum::new(self.members.len(), membership.faulty.into());
-            self.quorum = quorum.expect("a membership bears its liars");
+            self.quorum = quorum.expect("a membership has enough nodes for its f");
         }
         if !canary::on(Canary::EpochKeepsKeys) {
             self.keys = keys;

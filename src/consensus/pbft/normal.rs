@@ -279,6 +279,20 @@ impl Pbft {
             out.fault(from, fault);
             return;
         }
+        self.assign_proposal(now, from, vote, proposal, said, out);
+    }
+
+    /// Assigns a valid proposal to its slot, unless that is committed otherwise.
+    #[inline]
+    fn assign_proposal(
+        &mut self,
+        now: Instant,
+        from: NodeId,
+        vote: Vote,
+        proposal: Proposal,
+        said: &Body,
+        out: &mut Outbox,
+    ) {
         let place = self.slots.at(vote.slot);
         if place.committed.is_some_and(|digest| digest != vote.digest) {
             if place.counted {

@@ -168,7 +168,8 @@ impl Options {
     /// The quorum sizes for a group with this many members.
     pub(crate) fn quorum(&self, members: usize) -> Quorum {
         match self.faulty_max {
-            Some(f) => Quorum::new(members, f).expect("config has checked that so many bear f liars"),
+            Some(f) => Quorum::new(members, f)
+                .expect("the configuration has checked that these nodes tolerate f faults"),
             None => Quorum::most(members),
         }
     }

@@ -497,7 +497,7 @@ mod tests {
         peers.leave_view();
         let allowed = [LargeMessage::Change, LargeMessage::NewView, LargeMessage::Proof]
             .map(|what| peers.may_send(now, PEER, what, PAUSE));
-        assert_eq!(allowed, [true, true, false], "who is convicted stays it");
+        assert_eq!(allowed, [true, true, false], "a replica that is proven faulty stays so");
         peers.retain(NodeSet::default());
         assert!(peers.sent_at.is_empty());
     }

@@ -101,7 +101,7 @@ impl Options {
     /// Panics if the options contradict each other. `config` has already reported such errors with better
     /// messages.
     pub fn check(&self) {
-        assert!(self.heartbeat < self.election_min, "a heartbeat must come before a follower loses patience");
+        assert!(self.heartbeat < self.election_min, "a heartbeat must come before a follower times out");
         assert!(self.election_min < self.election_max, "time-outs are drawn between two different times");
         assert!(1 <= self.max_log_entries_per_append && 1 <= self.append_bytes_max);
         assert!(1 <= self.window_appends_max && 1 <= self.window_bytes_max);

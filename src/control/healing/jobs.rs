@@ -45,7 +45,7 @@ pub(super) async fn run(
 ) -> Result<String, String> {
     let catalog = host.directory().latest().catalog.clone();
     let joiner = |id: u32| {
-        let mut recorded = catalog.sections().operations.iter().filter_map(|it| it.change.joiner().cloned());
+        let mut recorded = catalog.sections.operations.iter().filter_map(|it| it.change.joiner().cloned());
         let registered = || spares.iter().find(|spare| spare.id == id)?.joiner(None);
         recorded
             .find(|new| new.id.get() == id)

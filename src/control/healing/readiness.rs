@@ -87,7 +87,7 @@ impl Readiness<'_> {
         let (now, node) = (self.now, self.now.id_at(old).get());
         let catalog = &self.host.directory().latest().catalog;
         let mut by_operator =
-            catalog.sections().operations.iter().filter(|it| !it.by_healing).map(|it| &it.change);
+            catalog.sections.operations.iter().filter(|it| !it.by_healing).map(|it| &it.change);
         if let Some(change) = by_operator.find(|change| change.leaver() == Some(now.id_at(old))) {
             return Err(format!(
                 "the operator is {change}; if that has stopped, run `quorate ctl members resume`"

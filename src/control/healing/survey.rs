@@ -346,7 +346,7 @@ fn takes_writes_alone(host: &Host, node: NodeId) -> bool {
 /// Whether the catalog shows that this action has begun but not finished.
 pub(super) fn is_unfinished(host: &Host, action: &Action) -> bool {
     let catalog = &host.directory().latest().catalog;
-    let operations = &catalog.sections().operations;
+    let operations = &catalog.sections.operations;
     let is_recorded = |old: Option<u32>, spare: u32| {
         let mut changes = operations
             .iter()

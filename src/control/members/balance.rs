@@ -231,7 +231,7 @@ mod tests {
     fn replicas_stay_on_named_nodes_and_in_classes_that_are_too_old_to_tell() {
         let mut named = catalog(&[&["spread"; 12][..], &["a", "b"]].concat(), 1);
         let nodes = [("spread", set(&[4])), ("a", set(&[])), ("b", set(&[]))];
-        named.sections_mut().named_nodes = Some(nodes.map(|(class, nodes)| (class.into(), nodes)).into());
+        named.sections.named_nodes = Some(nodes.map(|(class, nodes)| (class.into(), nodes)).into());
         let moves = plan_replicas(&named, set(&[4, 5]), set(&[4, 5]));
         let is_allowed = |(title, _, to): &(String, NodeId, NodeId)| title.starts_with("spread") && to.0 == 4;
         assert!(moves.len() == 9 && moves.iter().all(is_allowed), "{moves:?}");

@@ -88,7 +88,7 @@ impl Driver {
             // The unfinished operation runs without signatures. Once the catalog needs them, no command could
             // continue from the unsigned membership that the operation commits.
             if let Some(operation) =
-                current.sections().operations.first().filter(|_| !current.needs_signature(current))
+                current.sections.operations.first().filter(|_| !current.needs_signature(current))
             {
                 let message = format!(
                     "{} is unfinished; wait for it, or run `quorate ctl members resume`, and repeat this command",

@@ -140,7 +140,7 @@ impl<'a> Executor<'a> {
                 let (committed, has_won) =
                     with_retries(wait, || driver.commit(&self.catalog, next.clone())).await?;
                 // An earlier attempt whose answer was lost may have committed the record.
-                if !has_won && committed.sections().operations != *operations {
+                if !has_won && committed.sections.operations != *operations {
                     return Ok(Ended::Outdated);
                 }
                 self.catalog = committed;
@@ -194,7 +194,7 @@ impl<'a> Executor<'a> {
                 driver.announce(&self.catalog).await;
                 return Ok(());
             }
-            let others = self.catalog.sections().operations.iter().filter(|it| it.change != *change);
+            let others = self.catalog.sections.operations.iter().filter(|it| it.change != *change);
             let next = self.catalog.with_operations(others.cloned().collect());
             self.catalog = with_retries(driver.wait, || driver.commit(&self.catalog, next.clone())).await?.0;
         }
@@ -299,7 +299,7 @@ impl<'a> Executor<'a> {
     }
 
     fn has_record(&self, change: &NodeChange) -> bool {
-        self.catalog.sections().operations.iter().any(|operation| operation.change == *change)
+        self.catalog.sections.operations.iter().any(|operation| operation.change == *change)
     }
 
     fn editor(&self, faulty: Option<u8>) -> Editor<'_, Remote<'_>> {

@@ -213,7 +213,7 @@ impl Resizer<'_> {
         for group in new.groups() {
             upload.await_complete(group).await?;
         }
-        if new.protocol.capabilities().is_eventual() && self.catalog.sections().backup.is_some() {
+        if new.protocol.capabilities().is_eventual() && self.catalog.sections.backup.is_some() {
             await_checkpoints(self.driver, &new.name).await;
         }
         Ok(())

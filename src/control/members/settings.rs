@@ -43,7 +43,7 @@ impl Setting {
         catalog: &Catalog,
         operator: Option<&dyn Operator>,
     ) -> Result<Option<Catalog>, Failure> {
-        let rotations = &catalog.sections().rotations;
+        let rotations = &catalog.sections.rotations;
         let next = match *self {
             Setting::Shards(count) => (catalog.shards(0) < count).then(|| catalog.with_shards(count)),
             Setting::Quota(_, bytes, _) if QUOTA_BYTES_MAX < bytes => {
@@ -142,7 +142,7 @@ pub(super) fn active_class<'a>(catalog: &'a Catalog, name: &str) -> Result<&'a C
 
 /// Refuses other changes during a rotation, because the groups then obey different operator keys.
 pub fn check_not_rotating(catalog: &Catalog) -> Result<(), Failure> {
-    let Some(Rotation { new, .. }) = &catalog.sections().rotations.pending else { return Ok(()) };
+    let Some(Rotation { new, .. }) = &catalog.sections.rotations.pending else { return Ok(()) };
     let message = format!(
         "the rotation of the operator key to {new} is unfinished, and cannot be cancelled; it needs both keys, so repeat \
          `quorate ctl keys rotate-operator` with the same files"
@@ -158,7 +158,7 @@ fn check_rotation(catalog: &Catalog, old: VerifyingKey, new: VerifyingKey) -> Re
             format!("{what} is unfinished; run `quorate ctl members resume` first"),
         ));
     }
-    let complete = &catalog.sections().rotations.complete;
+    let complete = &catalog.sections.rotations.complete;
     let why = if old == new {
         "that is already the operator key; pass another file with --to".into()
     } else if complete.iter().any(|earlier| earlier.old == new) {

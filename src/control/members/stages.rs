@@ -43,7 +43,7 @@ impl Moves {
             let moving = reach(catalog.moving().map(|(class, _)| class.first_group).collect());
             return Ok(moving.or_else(|| catalog.active().find(|class| class.is_switching()).map(end_switch)));
         };
-        let operations = &catalog.sections().operations;
+        let operations = &catalog.sections.operations;
         let place = |change: &NodeChange| {
             operations.iter().position(|it| it.change == *change).ok_or_else(|| withdrawn(change))
         };
@@ -63,7 +63,7 @@ impl Moves {
         // Mark the operation as final in the same version that begins the move, so that a cancellation either
         // comes first or is refused.
         if let (Some(Stage::Begin(next)), Some(at)) = (&mut stage, place) {
-            next.sections_mut().operations[at].is_final = true;
+            next.sections.operations[at].is_final = true;
         }
         Ok(stage)
     }

@@ -205,7 +205,7 @@ impl<'a> Control<'a> {
         catalog: &Catalog,
         new: &SigningKey,
     ) -> Result<Arc<dyn Operator>, Failure> {
-        let old = match &catalog.sections().rotations.pending {
+        let old = match &catalog.sections.rotations.pending {
             // Group 1 may have the new key already.
             Some(pending) => {
                 self.signer.load(Some(pending.old), "the key that the unfinished rotation replaces")?
@@ -327,7 +327,7 @@ fn summary(
         Request::RotateKeys(id) => format!("node {id} has new keys; its old ones are revoked"),
         Request::Resume | Request::Cancel if unfinished.is_empty() => "no change is unfinished".into(),
         Request::Resume => format!("finished {}", unfinished.join("; ")),
-        Request::Cancel if before.catalog.sections().operations.first().is_some_and(|it| !it.is_undo) => {
+        Request::Cancel if before.catalog.sections.operations.first().is_some_and(|it| !it.is_undo) => {
             format!("cancelled {}", unfinished[0])
         }
         Request::Cancel => "the change is cancelled".into(),

@@ -100,8 +100,7 @@ impl Gossip {
         Gossip { own, key, members: NodeSet(0), peers: SortedMap::new() }
     }
 
-    /// Updates the set of members, and the set of those whose connection is up. Unless `expects_heartbeats`,
-    /// an open connection counts as a working link.
+    /// Updates the set of members, and the set of those whose connection is up.
     pub fn follow(&mut self, now: Instant, members: NodeSet, connected: NodeSet) {
         self.members = members;
         self.peers.retain(|node, _| members.contains(*node));

@@ -714,7 +714,7 @@ impl Groups {
             Demand::Read { id, body } | Demand::ReadAs { id, body, .. } => {
                 (Kind::Read, id, body.clone(), self.turn.began)
             }
-            Demand::Group(_) => unreachable!("a road makes only batches"),
+            Demand::Group(_) => unreachable!("a queue makes only batches"),
         };
         let group = &mut self.states[handle.0];
         let front_end_number = std::mem::take(&mut group.numbers[kind as usize]);

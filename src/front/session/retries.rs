@@ -109,7 +109,7 @@ impl SessionContext {
     /// The handovers of these keys, joined.
     pub(super) fn handover_of<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) -> Option<Handover> {
         let catalog = self.groups.routes()?.router.catalog();
-        let keys = (!catalog.sections().handovers.is_empty()).then_some(keys)?;
+        let keys = (!catalog.sections.handovers.is_empty()).then_some(keys)?;
         keys.filter_map(|key| catalog.handover_of(key)).reduce(Handover::join)
     }
 

@@ -376,13 +376,11 @@ impl Event {
     /// The event's fields, in the order in which they are logged.
     pub fn fields(&self) -> Vec<(&'static str, Field<'_>)> {
         match self {
-            Event::Start { version, clients, peers, admin, kernel } => vec![
-                ("version", (*version).into()),
-                ("clients", clients.as_str().into()),
-                ("peers", peers.as_str().into()),
-                ("admin", admin.as_str().into()),
-                ("kernel", kernel.as_str().into()),
-            ],
+            Event::Start { version, clients, peers, admin, kernel } => {
+                let rest =
+                    texts([("clients", clients), ("peers", peers), ("admin", admin), ("kernel", kernel)]);
+                std::iter::once(("version", (*version).into())).chain(rest).collect()
+            }
             Event::Stop { why } => vec![("why", why.as_ref().into())],
             Event::Recovered { last, took, torn } => {
                 let torn = torn.iter().map(|flaw| ("torn", flaw.as_str().into()));
@@ -439,7 +437,7 @@ impl Event {
             Event::Healing { name, what } | Event::Alert { name, what } => {
                 texts([("name", name), ("what", what)])
             }
-            Event::Warning { what } | Event::NetworkSplit { what } => vec![("what", what.as_str().into())],
+            Event::Warning { what } | Event::NetworkSplit { what } => texts([("what", what)]),
             Event::OfGroup { group, event } => {
                 [vec![("group", u64::from(*group).into())], event.fields()].concat()
             }

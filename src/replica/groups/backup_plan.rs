@@ -30,7 +30,7 @@ pub struct Plan {
 impl Plan {
     /// The plan in force, if any.
     pub fn of(catalog: &Catalog) -> Option<Plan> {
-        serde_json::from_str(catalog.sections().backup.as_deref()?).ok()
+        serde_json::from_str(catalog.sections.backup.as_deref()?).ok()
     }
 }
 

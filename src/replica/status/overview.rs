@@ -1,11 +1,15 @@
 //! [`Overview`]: the JSON of `GET /overview`. Nodes are named by their member ids, and counters run from a node's start.
 
 use super::GroupCounts;
+use super::health::Health;
 use super::threads::ThreadTime;
+use super::usage::Usage;
 use crate::observations::Connectivity;
 use quorate_core::base::{NodeId, SortedMap};
 use quorate_runtime::meter::Buckets;
-use serde::{Deserialize, Serialize};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer, Serialize};
+use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Instant;
 
@@ -27,6 +31,24 @@ pub struct Overview {
     pub group_count: u64,
     /// Which members reach each other, as far as the answering node knows.
     pub partition: Option<Connectivity>,
+    /// The answering node's verdict on the cluster.
+    #[serde(deserialize_with = "or_default")]
+    pub health: Health,
+    /// The unfinished changes of nodes, in words.
+    pub operations: Vec<String>,
+    /// The threads of each member that has answered, by member id.
+    #[serde(deserialize_with = "or_default")]
+    pub threads: BTreeMap<u32, Vec<ThreadTime>>,
+    /// The cache and the values on disk of each member, by member id.
+    pub storage: BTreeMap<u32, Option<StorageTotals>>,
+    /// What the classes and nodes use.
+    #[serde(deserialize_with = "or_default")]
+    pub usage: Usage,
+}
+
+/// A part that this release cannot read, perhaps from a newer one, must not hide the rest of the overview.
+fn or_default<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(from: D) -> Result<T, D::Error> {
+    Ok(serde_json::from_value(serde_json::Value::deserialize(from)?).unwrap_or_default())
 }
 
 /// One member.

@@ -107,7 +107,7 @@ impl World {
             self.coverage.saw(Reached::Reconfigured);
         }
         if members.catalog.version < catalog.version {
-            let by_healing = catalog.sections().operations.iter().filter(|operation| operation.by_healing);
+            let by_healing = catalog.sections.operations.iter().filter(|operation| operation.by_healing);
             members.evicted.extend(by_healing.filter_map(|it| Some(it.change.leaver()?.position())));
             members.catalog = catalog.clone();
         }

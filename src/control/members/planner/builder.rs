@@ -67,7 +67,7 @@ impl<'a> Builder<'a> {
     /// placeholders. With placeholders the plan can be checked first, so no key is generated for a refused
     /// change.
     pub fn next_keys(&mut self, id: MemberId) -> Result<NewKeys, Failure> {
-        let recorded = self.catalog.sections().operations.iter().find_map(|it| match it.change {
+        let recorded = self.catalog.sections.operations.iter().find_map(|it| match it.change {
             NodeChange::Rekey(keys) if keys.id == id => Some(keys),
             _ => None,
         });
@@ -85,7 +85,7 @@ impl<'a> Builder<'a> {
 
     /// Records the operations, and carries out those that are due.
     pub fn operate(&mut self, Queue { mut operations, due }: Queue) -> Result<(), Failure> {
-        let recorded = &self.observed.catalog.sections().operations;
+        let recorded = &self.observed.catalog.sections.operations;
         if recorded.is_empty() && operations.iter().all(|operation| self.has_nothing_left(operation)) {
             return Ok(());
         }
@@ -101,7 +101,7 @@ impl<'a> Builder<'a> {
         for operation in &operations[..due] {
             self.carry_out(operation)?;
             if self.is_recorded {
-                self.publish(self.catalog.with_operations(self.catalog.sections().operations[1..].to_vec()))?;
+                self.publish(self.catalog.with_operations(self.catalog.sections.operations[1..].to_vec()))?;
                 self.steps.push(Step::Finish(operation.change.clone()));
             }
         }

@@ -235,7 +235,7 @@ fn play(mut builder: Builder<'_>, request: &Request) -> Result<Plan, Failure> {
         Request::Cancel if catalog.resize().is_some_and(|it| it.phase != Phase::Switched) => {
             builder.end_resize(false)?
         }
-        Request::Cancel if catalog.sections().operations.is_empty() => {
+        Request::Cancel if catalog.sections.operations.is_empty() => {
             for (name, joiner) in queue::undo_moves(catalog)? {
                 let request = stages::within(nodes, &name, ClassChange::Remove(joiner))?;
                 let faulty = catalog.active_named(&name).map(|class| catalog.placement(class).current.faulty);

@@ -19,7 +19,7 @@ pub(super) struct Queue {
 }
 
 pub(super) fn enqueue(observed: &Observed, change: NodeChange, options: &Options) -> Result<Queue, Failure> {
-    let (mut operations, nodes) = (observed.catalog.sections().operations.clone(), &observed.membership);
+    let (mut operations, nodes) = (observed.catalog.sections.operations.clone(), &observed.membership);
     if let Some(at) = operations.iter().position(|it| is_same(&it.change, &change)) {
         let later = operations.split_off(at + 1);
         // The new node may first have to replace an earlier new node that was lost.
@@ -79,14 +79,14 @@ pub(super) fn enqueue(observed: &Observed, change: NodeChange, options: &Options
 }
 
 pub(super) fn resume(observed: &Observed, options: &Options) -> Queue {
-    let mut operations = observed.catalog.sections().operations.clone();
+    let mut operations = observed.catalog.sections.operations.clone();
     operations.iter_mut().for_each(|operation| apply_options(operation, options));
     Queue { due: operations.len(), operations }
 }
 
 /// Cancels the first operation, which must exist.
 pub(super) fn cancel(observed: &Observed, options: &Options) -> Result<Queue, Failure> {
-    let operations = &observed.catalog.sections().operations;
+    let operations = &observed.catalog.sections.operations;
     let Operation { change, is_final, is_undo, .. } = &operations[0];
     let is_too_late = match change {
         _ if *is_undo => return Ok(Queue { due: 1, ..resume(observed, options) }),

@@ -70,7 +70,7 @@ impl Observed {
         for step in plan.steps {
             match step {
                 Step::Record(operations) => now.catalog = now.catalog.with_operations(operations),
-                Step::Finish(done) => now.catalog.sections_mut().operations.retain(|it| it.change != done),
+                Step::Finish(done) => now.catalog.sections.operations.retain(|it| it.change != done),
                 Step::Set(setting) => now.catalog = setting.apply(&now.catalog, None).unwrap().unwrap(),
                 Step::Members(edit, _) => {
                     now.membership = edit.apply(&now.membership, &now.rules).unwrap().unwrap().target()
@@ -390,7 +390,7 @@ fn a_quota_is_published_once_and_only_for_a_class_that_can_apply_it() {
 fn healing_keeps_a_class_on_its_named_nodes_and_the_operator_can_name_a_successor() {
     let named = |class: &str, nodes: &[u8]| {
         let mut observed = cluster("raft", 4, &[(class, nodes), ("paxos", &[1, 2, 3])]).without(3);
-        observed.catalog.sections_mut().named_nodes = Some([(class.to_string(), set(nodes))].into());
+        observed.catalog.sections.named_nodes = Some([(class.to_string(), set(nodes))].into());
         observed
     };
     let members = |observed: Observed| {
@@ -413,7 +413,7 @@ fn healing_keeps_a_class_on_its_named_nodes_and_the_operator_can_name_a_successo
 #[test]
 fn the_partitions_of_a_lost_node_go_to_other_named_nodes() {
     let mut observed = cluster("raft", 5, &[("raft", &[1, 2, 3]), ("raft", &[2, 3, 4])]).without(3);
-    observed.catalog.sections_mut().named_nodes = Some([("raft".to_string(), set(&[1, 2, 3, 4]))].into());
+    observed.catalog.sections.named_nodes = Some([("raft".to_string(), set(&[1, 2, 3, 4]))].into());
     for (request, by_healing) in [(replace(3, 6), true), (Request::Remove(id(3)), false)] {
         let options = Options { by_healing, ..Options::default() };
         let catalog = observed.states_with(&request, &options).pop().unwrap().catalog;

@@ -57,7 +57,7 @@ fn a_client_from_before_a_handover_is_refused_for_those_keys() {
     let (mut node, fd) = single();
     for (is_open, old, new) in [(true, "-TRYAGAIN", "-TRYAGAIN"), (false, "-EXPIRED", ":1")] {
         let mut next = catalog(1, &["q:"]);
-        next.sections_mut().handovers.insert(b"q:".into(), Handover { horizon: Stamp(5), is_open });
+        next.sections.handovers.insert(b"q:".into(), Handover { horizon: Stamp(5), is_open });
         node.publish(next);
         for retry in [
             "ONCE 5-c 1 INCR q:n",

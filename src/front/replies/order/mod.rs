@@ -535,7 +535,7 @@ impl Order {
         if self.lines.len() <= place {
             self.lines.resize_with(place + 1, || None);
         }
-        assert!(self.lines[place].is_none(), "a seat is used anew only when it is free");
+        assert!(self.lines[place].is_none(), "a connection id is reused only when it is free");
         self.last_generation = self.last_generation.wrapping_add(1);
         self.lines[place] = Some(Line {
             fd,

@@ -16,7 +16,6 @@ use quorate_replica::status::usage::Usage;
 use quorate_replica::status::{Facts, FollowerFacts, groups};
 use quorate_runtime::http::message::Response;
 use quorate_runtime::meter::{Buckets, Figures, Stage};
-use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -36,10 +35,9 @@ pub(in crate::admin) async fn overview(context: &Context) -> Response {
     let others = membership.nodes().iter().filter(|node| *node != me);
     let all = others.map(|node| (node, membership.id_at(node).get())).chain([(me, own_id)]);
     let all: Vec<_> = all.collect();
-    let threads = all.iter().filter_map(|(node, id)| Some((id.to_string(), json!(threads.get(node)?))));
-    let threads = Value::from_iter(threads);
+    let threads = all.iter().filter_map(|(node, id)| Some((*id, threads.remove(node)?))).collect();
     let storage = peers::state(context).storage.clone();
-    let storage = Value::from_iter(all.iter().map(|(node, id)| (id.to_string(), json!(storage.get(node)))));
+    let storage = all.iter().map(|(node, id)| (*id, storage.get(node).copied().flatten())).collect();
     let usage = peers::state(context).usage.clone();
     let answered = all.iter().filter(|(node, _)| summaries.contains_key(node));
     let mut usage =
@@ -57,7 +55,7 @@ pub(in crate::admin) async fn overview(context: &Context) -> Response {
     members.arrange_by_key(|member| member.id);
     let reach = Reach::of(&context.status, &access.directory);
     let reports = Reports { members: &members, usage: &usage, nodes: &nodes };
-    let (health, usage) = (json!(health::verdict(context, access, &reach, &reports).await), json!(usage));
+    let health = health::verdict(context, access, &reach, &reports).await;
     let overview = Overview {
         node: own_id,
         cluster: context.status.facts().cluster,
@@ -66,15 +64,13 @@ pub(in crate::admin) async fn overview(context: &Context) -> Response {
         groups: shown(&groups).map(|group| view(group, membership, &leads, reach.nodes)).collect(),
         group_count: groups.all.len() as u64,
         partition: context.status.facts().partition,
+        health,
+        operations: groups.catalog.unfinished(),
+        threads,
+        storage,
+        usage,
     };
-    // `Overview` is part of the released API, so it cannot get another field. The additional fields are
-    // spliced into its JSON.
-    let fields = serde_json::to_string(&overview).expect("plain data");
-    let operations = json!(groups.catalog.unfinished());
-    let body = format!(
-        "{{\"health\":{health},\"operations\":{operations},\"threads\":{threads},\"storage\":{storage},\"usage\":{usage},{}\n",
-        &fields[1..]
-    );
+    let body = serde_json::to_string(&overview).expect("plain data") + "\n";
     Response { status: 200, content_type: "application/json", body }
 }
 

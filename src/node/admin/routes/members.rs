@@ -54,7 +54,7 @@ pub fn show(context: &Context, request: &Request) -> Response {
         "one_group": catalog.as_ref().is_none_or(|catalog| catalog.classes.iter().map(|class| class.partitions).sum::<u32>() == 1),
     });
     if let Some(rotations) =
-        catalog.as_ref().map(|it| &it.sections().rotations).filter(|it| !it.complete.is_empty())
+        catalog.as_ref().map(|it| &it.sections.rotations).filter(|it| !it.complete.is_empty())
     {
         answer["operator_rotations"] = json!(to_hex(&rotations.encode()));
     }

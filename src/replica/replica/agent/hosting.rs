@@ -220,7 +220,7 @@ impl ReplicaAgent {
             }
         }
         let is_new = hosting.groups.catalog.version != groups.catalog.version;
-        if hosting.groups.catalog.sections().rotations != groups.catalog.sections().rotations {
+        if hosting.groups.catalog.sections.rotations != groups.catalog.sections.rotations {
             // A membership signed by the new operator key may already be committed.
             self.epoch = None;
         }

@@ -18,7 +18,7 @@ impl ReplicaAgent {
         let hosting = &mut self.hosting;
         let catalog = &hosting.groups.catalog;
         let has_quotas =
-            !catalog.sections().quotas.is_empty() || catalog.classes.iter().any(|set| catalog.is_spread(set));
+            !catalog.sections.quotas.is_empty() || catalog.classes.iter().any(|set| catalog.is_spread(set));
         if !has_quotas {
             return;
         }

@@ -122,7 +122,7 @@ fn name_and_text(request: &Request, catalog: Option<&Catalog>) -> Option<(String
 }
 
 fn changes(old: &Catalog, new: &Catalog) -> Vec<String> {
-    let (was, is) = (old.sections(), new.sections());
+    let (was, is) = (&old.sections, &new.sections);
     let state = |catalog: &Catalog, group| catalog.classes.iter().find(|it| it.first_group == group).cloned();
     let mut found = Vec::new();
     for class in old.classes.iter().filter(|class| state(new, class.first_group).is_none()) {

@@ -54,7 +54,7 @@ impl World {
                 catalog.classes.iter().find(|it| it.state != ClassState::Active && !is_owned(&*it.name))?;
             return Some(Command::Groups(change::Request::Drop(orphan.name.clone())));
         }
-        let newest = catalog.sections().operations.first().filter(|operation| !operation.is_undo);
+        let newest = catalog.sections.operations.first().filter(|operation| !operation.is_undo);
         Some(Command::Submit(match newest.map(|operation| operation.change.clone()) {
             // Only the original request yields a new node's epoch certificates.
             Some(NodeChange::Add(new, role)) if self.is_out(new.member.id) => Request::Add(new, role),

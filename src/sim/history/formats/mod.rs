@@ -200,7 +200,7 @@ mod tests {
             let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
             let utf16 =
                 |bytes: fn(u16) -> [u8; 2]| windows.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
-            let concatenated = text.replace('\n', &format!("\n\u{feff}"));
+            let concatenated = text.replace('\n', "\n\u{feff}");
             let variants = [
                 utf16(u16::to_le_bytes),
                 utf16(u16::to_be_bytes),

@@ -266,7 +266,7 @@ fn each_user_keeps_its_records_and_its_horizon_in_a_merge() {
 fn a_group_that_a_restore_fills_takes_only_pieces_that_the_command_has_signed_for_it() {
     let (key, mut rig) = (SigningKey::from_entropy([1; 32]), Rig::new(1, 1));
     let restore = Restore { sources: 1, key: key.public(), switch_signature: None };
-    rig.catalog.sections_mut().resize.as_mut().unwrap().restore = Some(restore);
+    rig.catalog.sections.resize.as_mut().unwrap().restore = Some(restore);
     let (group, fence) = (rig.order.to.first_group, batch(FENCE, &[&rig.catalog.encode()]));
     assert_eq!(rig.send(group, &fence), "+OK\r\n");
 

@@ -222,7 +222,7 @@ impl Builder<'_> {
     }
 
     pub fn rebalance(&mut self) -> Result<(), Failure> {
-        if let Some(operation) = self.catalog.sections().operations.first() {
+        if let Some(operation) = self.catalog.sections.operations.first() {
             return Err(super::super::queue::busy(operation));
         }
         self.settle()?;

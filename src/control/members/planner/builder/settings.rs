@@ -35,14 +35,14 @@ impl Builder<'_> {
         let catalog = &self.observed.catalog;
         if !self.has_learners()
             && self.observed.has_one_group()
-            && catalog.sections().rotations == Default::default()
+            && catalog.sections.rotations == Default::default()
         {
             return self.edit(Edit::Operator(new), self.options.faulty);
         }
         let old = if self.has_learners() { self.observed.rules.operator } else { Some(self.nodes.operator) };
         let none = "the cluster has no operator key; make one with `quorate keygen`, and set `cluster.operator` on every node";
         self.set(Setting::BeginRotation(old.ok_or_else(|| Failure::usage(none))?, new))?;
-        if self.catalog.sections().rotations.pending.is_none() {
+        if self.catalog.sections.rotations.pending.is_none() {
             return Ok(());
         }
         let request = Move { key: Some((OPERATOR, new)), ..stages::between(&self.nodes, None, None) };

@@ -62,7 +62,7 @@ pub(in crate::admin) fn check_members(context: &Context, request: &Request) -> R
         (access.directory.latest().catalog.clone(), access.directory.membership().latest());
     let (now, next) = (&current.membership, reconfig.membership.target());
     let count: u32 = catalog.classes.iter().map(|class| class.partitions).sum();
-    let is_rotating = catalog.sections().rotations.pending.as_ref().is_some_and(|it| it.new == next.operator);
+    let is_rotating = catalog.sections.rotations.pending.as_ref().is_some_and(|it| it.new == next.operator);
     if 1 < count
         && !is_rotating
         && access.directory.operator().is_some_and(|operator| operator != next.operator)

@@ -67,7 +67,7 @@ async fn start(config: &Resolved, addresses: &[String], plan: &str) -> Result<()
     client.post_body(&format!("{PATH}/check?create"), plan.as_bytes()).await?;
     let survey = Survey::take(&Target { addresses, config: Some(config) }, false, WAIT).await?;
     let (driver, mut catalog) = (control.catalog_driver(&survey).await?, survey.catalog);
-    while catalog.sections().backup.is_none() {
+    while catalog.sections.backup.is_none() {
         catalog = driver.commit(&catalog, catalog.with_backup(Some(plan.into()))).await?.0;
     }
     driver.distribute(&catalog, "?durable", driver.needed).await;
